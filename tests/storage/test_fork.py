@@ -79,10 +79,11 @@ async def test_the_copy_closes_the_files_of_the_process(tmp_path: Path) -> None:
         os.close(descriptor)
 
 
-async def test_the_copy_closes_its_files_on_macos_without_a_limit_on_open_files(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize("platform", sorted({"darwin", sys.platform}))
+async def test_the_copy_closes_its_files_without_counting_to_the_limit_on_open_files(
+    monkeypatch: pytest.MonkeyPatch, platform: str
 ) -> None:
-    monkeypatch.setattr(sys, "platform", "darwin")
+    monkeypatch.setattr(sys, "platform", platform)
     monkeypatch.setattr(os, "sysconf", lambda _: 2**63 - 1)
 
     with (

@@ -500,7 +500,11 @@ def limit_memory(more_bytes: int) -> Iterator[None]:
 def notify_service_manager(message: str) -> None:
     """Send a line such as READY=1 to systemd, if it has started this process; see sd_notify(3)."""
     if address := os.environ.get("NOTIFY_SOCKET"):
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+        # A process can inherit the variable and outlive the socket. The manual advises to go on.
+        with (
+            contextlib.suppress(OSError),
+            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender,
+        ):
             sender.sendto(message.encode(), "\0" + address[1:] if address[0] == "@" else address)
 
 
@@ -544,11 +548,13 @@ def raise_open_files_max(wanted: int) -> None:
 
 def close_descriptors_from(first: int) -> None:
     """Close the file descriptor `first` and all higher ones."""
-    if sys.platform == "darwin":
-        # macOS needs a system call for each number, and its limit can be 2**63 - 1.
-        end = max(int(each.name) for each in Path("/dev/fd").iterdir()) + 1
+    # On macOS, and in builds for Linux such as conda-forge's, `closerange` needs a system call for
+    # each number. The limit on open files can be a billion, which would take minutes.
+    listing = Path("/dev/fd" if sys.platform == "darwin" else "/proc/self/fd")
+    if listing.exists():
+        end = max(int(each.name) for each in listing.iterdir()) + 1
     else:
-        end = os.sysconf("SC_OPEN_MAX")
+        end = os.sysconf("SC_OPEN_MAX")  # A chroot may lack /proc.
     os.closerange(first, end)
 
 
@@ -662,8 +668,13 @@ def allocate(descriptor: int, size_bytes: int) -> None:
     the disk full even in reserved space.
     """
     if hasattr(os, "posix_fallocate"):
-        os.posix_fallocate(descriptor, 0, size_bytes)
-    elif os.fstat(descriptor).st_size < size_bytes:
+        try:
+            os.posix_fallocate(descriptor, 0, size_bytes)
+        except OSError as error:
+            # Unlike glibc, musl does not emulate the call for a file system that lacks it.
+            if error.errno != errno.EOPNOTSUPP:
+                raise
+    if os.fstat(descriptor).st_size < size_bytes:
         os.ftruncate(descriptor, size_bytes)
 
 
