@@ -5,6 +5,7 @@ import contextlib
 import errno
 import socket
 import ssl
+import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from pathlib import Path
@@ -128,6 +129,27 @@ def tls(tmp_path: Path) -> Callable[[], ssl.SSLContext]:
     issue_certificate(tmp_path, "server", hosts=("127.0.0.1",), days=30)
     files = Tls(f"{tmp_path}/server.crt", f"{tmp_path}/server.key")
     return lambda: Credentials(files, is_server=True).context
+
+
+async def test_a_kill_would_reset_an_unfinished_response_of_http_1_0(site: Site) -> None:
+    site.listen()
+    await site.connect(LONG_CALL.replace(b"1.1", b"1.0"))
+
+    (connection,) = site.listener._connections.open
+
+    linger = connection._accepted.getsockopt(socket.SOL_SOCKET, socket.SO_LINGER, 8)
+    assert (1, 0) == struct.unpack("ii", linger)
+
+
+async def test_a_large_response_of_http_1_0_ends_without_a_reset(site: Site) -> None:
+    site.listen()
+    peer = await site.connect(b"GET /large HTTP/1.0\r\n\r\n")
+
+    size_bytes = 0
+    while piece := await asyncio.get_running_loop().sock_recv(peer.socket, 1 << 20):
+        size_bytes += len(piece)
+
+    assert size_bytes > 1 << 24
 
 
 # Time limits.

@@ -12,12 +12,14 @@ waited longest. A busy one never is, so long calls and streams continue.
 """
 
 import asyncio
+import contextlib
 import errno
 import itertools
 import logging
 import math
 import socket
 import ssl
+import struct
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, cast
 
@@ -174,6 +176,7 @@ class _Connection(asyncio.Protocol):
     def __init__(
         self, accepted: socket.socket, connections: _Connections, options: _Options
     ) -> None:
+        self._accepted = accepted
         self._connections = connections
         self._options = options
         self._loop = asyncio.get_running_loop()
@@ -269,7 +272,7 @@ class _Connection(asyncio.Protocol):
         """Return the connected protocol, or None if more bytes are needed."""
         accept_http2 = self._options.accept_http2
         if accept_http2 is None or not _HTTP2.startswith(first[: len(_HTTP2)]):
-            http = _Http1(self._options.server, self._follow)
+            http = _Http1(self._options.server, self._accepted, self._follow)
             http.connection_made(self._transport)
             http.scheme = "http" if self._options.tls is None else "https"
             return http
@@ -323,9 +326,12 @@ class _Http1(H11Protocol):
     Its other implementation, httptools, does not limit the size of the headers.
     """
 
-    def __init__(self, server: uvicorn.Server, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self, server: uvicorn.Server, accepted: socket.socket, on_change: Callable[[], None]
+    ) -> None:
         super().__init__(server.config, server.server_state, app_state={})
         self.ws_protocol_class = None  # A WebSocket would take the connection from the listener.
+        self._accepted = accepted
         self._on_change = on_change
 
     @property
@@ -346,13 +352,25 @@ class _Http1(H11Protocol):
     @override
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
+        self._reset_at_exit(is_on=False)  # A reset would drop the unsent end of the response.
         # After a reset uvicorn leaves this timer, which keeps the buffers until it expires.
         self._unset_keepalive_if_required()
 
     @override
     def handle_events(self) -> None:
         super().handle_events()
+        self._reset_at_exit(is_on=True)
         self._on_change()
+
+    def _reset_at_exit(self, *, is_on: bool) -> None:
+        """Choose whether the kernel resets a connection of HTTP/1.0 if this process is killed.
+
+        In that version, which nginx uses by default, a normal close marks the end of a stream.
+        """
+        if self.has_request and self.scope["http_version"] == "1.0":
+            linger = struct.pack("ii", is_on, 0)
+            with contextlib.suppress(OSError):  # The client may have reset the socket already.
+                self._accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
 
     @override
     def on_response_complete(self) -> None:
