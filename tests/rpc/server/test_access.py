@@ -20,13 +20,13 @@ from liferaft.rpc.server.access import (
     authenticate,
     drop_older_tokens,
     new_token,
-    read_token,
 )
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.transport.tls import Certificate
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import PROTOCOL_NAME, PROTOCOL_VERSION, Hello
 from tests.rpc.objects import connection_of
+from tests.support.certificates import Files
 from tools.memory_network import MemoryNetwork, MemoryTransport
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
@@ -191,7 +191,8 @@ async def test_a_change_of_the_token_file_applies_to_new_and_open_connections(
             await writer.write("y")
 
         path.write_text(json.dumps({new: ["read"]}))
-        await (await here.as_(new)).read()
+        with pytest.raises(Unauthenticated):
+            await here.as_(new)
         await here.close()
     assert "the previous tokens stay" in caplog.text
     assert new not in caplog.text
@@ -332,14 +333,20 @@ def test_generated_tokens_are_valid_and_unique() -> None:
     assert frozenset({"read"}) == Tokens({(token := new_token()): ["read"]}).roles_of(token)
 
 
-def test_a_token_in_a_file_is_read_without_its_line_end(tmp_path: Path) -> None:
-    (tmp_path / "token").write_text(f"{READER}\n")
-    assert READER == read_token(tmp_path / "token")
-    with pytest.raises(ConfigurationError, match="cannot be read"):
-        read_token(tmp_path / "none")
-
-
 async def test_a_token_is_not_sent_in_the_clear_to_other_machines() -> None:
     with pytest.raises(ConfigurationError, match="without encryption") as refused:
         await liferaft.aconnect(Wiki, "10.0.0.1:7400", token=READER)
     assert READER not in str(refused.value)
+
+
+@pytest.mark.slow
+@pytest.mark.looptime(False)
+async def test_a_certificate_without_a_role_has_none_on_a_served_object(tmp_path):
+    files = Files(tmp_path)
+    async with await liferaft.aserve(WikiObject(), Wiki, "127.0.0.1:0", tls=files.both()) as server:
+        wiki = await liferaft.aconnect(Wiki, server.address, tls=files.caller("caller"), timeout=60)
+
+        assert "hello" == await wiki.hello()
+        with pytest.raises(PermissionDenied):
+            await wiki.write("x")
+        await liferaft.aclose(wiki)
