@@ -40,6 +40,7 @@ from liferaft.actors.mail import (
 )
 from liferaft.actors.status import FailedCall, RunningMethod
 from liferaft.actors.store import ActorStore
+from liferaft.actors.store.details import without_traceback
 from liferaft.actors.store.direct import DirectCounts, DirectReader, Source
 from liferaft.actors.store.failed import ERROR_CHARACTERS_MAX
 from liferaft.actors.store.leases import public_name
@@ -52,7 +53,7 @@ from liferaft.recipes.quota import MIB
 from liferaft.replicated.object_api import now
 from liferaft.replicated.serving.leader_part import PartHost
 from liferaft.replicated.serving.waiting import CALL_BYTES_MAX
-from liferaft.rpc.protocol.dispatch import Request
+from liferaft.rpc.protocol.dispatch import Request, sees_details
 from liferaft.rpc.wire.codec import encode, encode_raised
 from liferaft.rpc.wire.frames import Reply, Working
 
@@ -362,7 +363,8 @@ class Switchboard:
             self._counts_of(query).recent.note(self._now_wall())
         else:
             self._count_failure(query, report.error, report.traceback)
-        return Response(0, report.answer, query.revision)
+        response = Response(0, report.answer, query.revision)
+        return response if sees_details(query.call.roles) else without_traceback(response)
 
     def _counts_of(self, query: _Query) -> DirectCounts:
         return self.counts[class_of(query.mail.actor)]

@@ -17,7 +17,7 @@ import pytest
 import liferaft
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_raised
-from liferaft.rpc.wire.exceptions import NESTED_MAX, ExceptionCodec
+from liferaft.rpc.wire.exceptions import NESTED_MAX, ExceptionCodec, exception_of, failure_of
 from liferaft.rpc.wire.frames import Failure
 from tests.rpc.values import Level, Order
 
@@ -246,3 +246,20 @@ def test_an_invalid_retry_delay_is_left_out() -> None:
     delay: Any = "soon"
 
     assert transfer(liferaft.Overloaded("busy", delay), KeyError).retry_after is None
+
+
+class Shortened(Exception):
+    def __init__(self, parts, code=0):
+        super().__init__("".join(parts))
+
+
+@pytest.mark.parametrize("parts", ["\x1b[2J", ["\x1b[2J"], {"\x1b[2J": 1}])
+def test_the_text_of_a_copy_has_no_control_characters(parts):
+    error = Shortened("")
+    error.args = (parts, 1)
+    declared = [ExceptionCodec(Shortened, {})]
+
+    received = exception_of(failure_of(1, error, declared, has_traceback=False), declared)
+
+    assert "\x1b" not in str(copy.copy(received))
+    assert (parts, 1) == received.args

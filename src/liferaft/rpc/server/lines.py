@@ -148,7 +148,7 @@ class ServedLine:
 
     def finish(self, request: LineRequest, frame: CallFrame) -> None:
         """Store and send the reply of the running call."""
-        reply = checked_reply(frame, request.call.number, self.main.frame_bytes_max)
+        reply = checked_reply(frame, request)
         with self.mutex:
             if self.last.finish(reply):
                 self._forget_execution()

@@ -3,14 +3,18 @@
 from collections.abc import Callable, Collection
 from typing import Final
 
+from msgspec.structs import replace
+
 from liferaft.errors import ConfigurationError, InterfaceMismatch, NoSuchObject
 from liferaft.rpc.context.reads import READ_MODE_MARK
-from liferaft.rpc.protocol.dispatch import Dispatcher, Roles, is_allowed
+from liferaft.rpc.protocol.dispatch import EVERYTHING, Dispatcher, Roles, is_allowed
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
-from liferaft.rpc.schema.compatibility import encoded_description
+from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.schema.redaction import describe_for
 from liferaft.rpc.transport.address import Address
 from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.codec import encode
 
 ORPHANS_MAX: Final = 10_000
 """The number of sessions from earlier removals that a server keeps when it removes an object."""
@@ -140,7 +144,12 @@ def _has_methods_of(bind: wire.Bind, interface: Interface) -> bool:
     return asked.keys() <= interface.signatures.keys()
 
 
-def description_for(frame: wire.Bind, dispatcher: Dispatcher) -> bytes:
+def visible_description(name: str, dispatcher: Dispatcher, roles: Roles) -> Description:
+    """Return an object's description without the defaults that this client may not read."""
+    return describe_for(name, dispatcher.interface, None if roles is EVERYTHING else roles)
+
+
+def description_for(frame: wire.Bind, dispatcher: Dispatcher, roles: Roles) -> bytes:
     """Return the object's description if the client has other signatures, otherwise `b""`.
 
     Raises `InterfaceMismatch` if the client has none of the object's methods, or if it has found
@@ -164,4 +173,13 @@ def description_for(frame: wire.Bind, dispatcher: Dispatcher) -> bytes:
             f" {', '.join(interface.methods)}. If that is another version of the class, pass the"
             " object's name as name="
         )
-    return encoded_description(interface)
+    described = visible_description("", dispatcher, roles)
+    # A method that the client may not call gets the client's own signature. The client then sends
+    # the call and gets `PermissionDenied`, instead of failing to convert it to the hidden types.
+    methods = [
+        each
+        if is_allowed(interface.methods[each.name].roles, roles)
+        else replace(each, signature=asked.get(each.name, each.signature))
+        for each in described.methods
+    ]
+    return encode(replace(described, methods=methods))
