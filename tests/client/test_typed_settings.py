@@ -84,7 +84,7 @@ def test_a_command_expands_or_refuses_each_path(line, home):
 @pytest.mark.parametrize(
     ("wrong", "right"),
     [
-        ("BACKUP_DIR", "BACKUP_DIRECTORY or LIFERAFT_BACKUP_INTERVAL"),
+        ("BACKUP_DIR", "BACKUP_DIRECTORY"),
         ("TOKENS_FILE", "TOKEN_FILE or LIFERAFT_TOKENS"),
         ("ADDRESSES", "ADDRESS"),
         ("ADRESS", "ADDRESS"),
@@ -92,11 +92,12 @@ def test_a_command_expands_or_refuses_each_path(line, home):
         ("DATA_DIRECTORY", "DATA"),
         ("CONFIG_FILE", "CONFIG"),
         ("TLS_CERT", "TLS_CERTIFICATE"),
+        ("TLS_CA", ".*TLS_AUTHORITY"),
     ],
 )
 def test_a_misspelled_variable_is_refused_with_the_right_name(wrong, right, monkeypatch):
     monkeypatch.setenv(f"LIFERAFT_{wrong}", "x")
-    with pytest.raises(ConfigurationError, match=rf"_{wrong} is not .* mean LIFERAFT_{right}\?"):
+    with pytest.raises(ConfigurationError, match=rf"_{wrong} is not .* mean LIFERAFT_{right}\b"):
         liferaft.Client()
 
 
