@@ -35,7 +35,7 @@ def open_page(**options: Any) -> Iterator[Page]:
         page.on("console", lambda message: faults.extend(re.findall("Content Sec.*", message.text)))
         yield page
         browser.close()
-    assert [] == [each for each in faults if not re.match(r"(blob:)?http://127\.0\.0\.1:", each)]
+    assert [] == [each for each in faults if not re.match(r"(blob:)?https?://127\.0\.0\.1:", each)]
 
 
 def check_view(page: Page, *, in_all_forms: bool = False) -> None:

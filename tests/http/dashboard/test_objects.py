@@ -1,13 +1,17 @@
-"""The node from which the dashboard reads the recipes."""
+"""The node from which the dashboard reads the recipes, pages, and a release in an upgrade."""
 
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 import liferaft
+from liferaft.errors import Refused
 from liferaft.http.dashboard.history import History
 from liferaft.http.dashboard.objects import Objects
+from liferaft.recipes import AsyncJobs
+from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.queue import JobQueue
+from liferaft.testing.simulated import SimulatedCluster
 
 
 async def test_readers_follow_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -26,3 +30,44 @@ async def test_readers_follow_the_leader(monkeypatch: pytest.MonkeyPatch) -> Non
     addresses = [each.args[0] for each in connect.await_args_list]
     assert ["127.0.0.1:1,127.0.0.1:2", "127.0.0.1:2,127.0.0.1:1"] == addresses
     close.assert_awaited_once_with("127.0.0.1:1,127.0.0.1:2")
+
+
+def test_no_release_enters_the_log_while_a_node_of_the_first_release_may_read_it() -> None:
+    async def release() -> list[int]:
+        stub = await cluster.client().aconnect(Coordination, "Coordination")
+        session = await liferaft.acall(stub.open, "ann", 600)
+        token = await liferaft.acall(stub.claim, session, 1, "deploy")
+        objects = Objects(cluster.client(), History(), shows_data=False)
+        with (
+            patch("liferaft.recipes.coordination.has_strict_rules", return_value=False),
+            pytest.raises(Refused, match="nothing was released"),
+        ):
+            await objects.release("deploy", {token})
+        await objects.close()
+        revoked = await liferaft.acall(stub.renew, session)
+        await liferaft.aclose(stub)
+        return revoked
+
+    with SimulatedCluster(Coordination) as cluster:
+        assert [] == cluster.run(release())
+
+
+def test_a_failed_job_behind_a_page_of_jobs_that_never_ran_can_be_reached() -> None:
+    async def read() -> list[int]:
+        objects = Objects(cluster.client(), History(), shows_data=False)
+        async with AsyncJobs("mail", cluster=cluster.client()) as jobs:
+            for _ in range(100):
+                await jobs.put("later", delay=3600)
+            await jobs.put("fails", backoff=3600)
+            with pytest.raises(OSError, match="refused"):
+                async with jobs.take():
+                    raise OSError("refused")
+            with patch.object(objects, "_reader", return_value=await jobs._connected()):
+                first = await objects.failed_jobs("mail", "delayed", "")
+                second = await objects.failed_jobs("mail", "delayed", first["next"])
+        await objects.close()
+        assert second["next"] is None
+        return [len(first["rows"]), len(second["rows"])]
+
+    with SimulatedCluster(JobQueue) as cluster:
+        assert [0, 1] == cluster.run(read())

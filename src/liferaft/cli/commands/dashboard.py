@@ -45,7 +45,7 @@ def dashboard(
         Open the page in this machine's browser.
     allow_changes
         Offer to change the leader and the members, to release locks, to call methods, to delete
-        actors, and to retry or drop their dead letters.
+        actors, and to retry or drop dead letters.
     show_data
         Show values, jobs and the state of objects and actors. By default the page has only
         names and counts.

@@ -6,6 +6,7 @@ The dashboard is a client of the cluster. It uses `liferaft.AsyncMonitor` for th
     app        Dashboard: the Starlette app, its JSON under /api, and its permissions
     history    asks the nodes once a second, computes rates, and keeps one hour
     objects    the hosted objects: their methods, and the contents of the recipes
+    texts      shortens long stored texts, and finds the whole of one
     static/    the page. Browsers load these files as they are; `app.js` is the entry point
 """
 

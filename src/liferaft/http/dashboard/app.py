@@ -31,12 +31,21 @@ from starlette.types import Receive, Scope, Send
 from liferaft.admin.admin import AsyncAdmin
 from liferaft.admin.monitor import AsyncMonitor
 from liferaft.client.client import Client, client_to_keep, with_any_cluster
-from liferaft.errors import LiferaftError, NoSuchObject, PermissionDenied, Refused, RemoteError
+from liferaft.errors import (
+    ChangeRefused,
+    InvalidState,
+    LiferaftError,
+    NoSuchObject,
+    PermissionDenied,
+    Refused,
+    RemoteError,
+)
 from liferaft.http.dashboard.history import History, key_of
 from liferaft.http.dashboard.objects import Objects
+from liferaft.http.dashboard.texts import shortened
 from liferaft.http.guard import OriginGuard
 from liferaft.http.media_types import register_media_types
-from liferaft.recipes.helpers.session import AsyncSession
+from liferaft.recipes.helpers.jobs import AsyncJobs
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.server.access import new_token
 from liferaft.serialization.values import JsonCodec
@@ -51,13 +60,18 @@ _HERE: Final = Path(__file__).parent
 
 
 class _Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request for a change. `name` is that of a node, a lock or a class of actors."""
+    """The body of a request for a change.
+
+    `name` is that of a node, a lock, a queue or a class of actors. `tokens` are those of the
+    holders that the operator has seen. `id` is that of a dead letter, or None for all.
+    """
 
     name: str = ""
     address: str = ""
     replaces: str = ""
     key: str = ""
     id: int | None = None
+    tokens: set[int] = set()
 
 
 class Dashboard:
@@ -71,7 +85,7 @@ class Dashboard:
             ones. The state and all changes need a token with the role admin.
         token: the secret that browsers need; by default a new one, in the attribute `token`.
         allow_changes: offer to change members and the leader, release locks, call methods,
-            delete actors, and retry or drop their dead letters.
+            delete actors, and retry or drop the dead letters of actors and queues.
         show_data: show values, jobs and the state of objects and actors, besides names and counts.
         allow_host: the names by which browsers reach the app, besides localhost and IP addresses.
     """
@@ -123,7 +137,7 @@ class Dashboard:
         """Handle one ASGI connection."""
         if self._recording is None:
             # A mounted app gets no lifespan events, so any first event starts the recording.
-            work = self._history.run(self._client)
+            work = self._history.run(self._client, shows_data=self._show_data)
             self._recording = asyncio.create_task(work, context=contextvars.Context())
             log_failure(
                 self._recording, _log, "the dashboard shows no new status until its restart"
@@ -177,7 +191,8 @@ class Dashboard:
         if hmac.compare_digest(given.encode(errors="replace"), self.token.encode()):
             await self._api(scope, receive, send)
         else:
-            error = HTTPException(401, "open the address that `liferaft dashboard` has printed")
+            advice = "open the address that `liferaft dashboard` has printed"
+            error = HTTPException(401, advice, {"WWW-Authenticate": "Bearer"})
             await (await _refuse(request, error))(scope, receive, send)
 
     def _json(
@@ -231,6 +246,10 @@ class Dashboard:
         return await self._admin.state(query.get("object", ""), path, int(query.get("start", "0")))
 
     async def _recipe(self, request: Request) -> object:
+        path = f"recipes/{request.path_params['kind']}?{request.query_params}"
+        return shortened(await self._read(request), path, request.query_params.get("whole"))
+
+    async def _read(self, request: Request) -> object:
         objects, query = self._objects, request.query_params
         after, name, prefix = (query.get(each, "") for each in ("after", "name", "prefix"))
         with deadline(READ_TIMEOUT):
@@ -244,9 +263,9 @@ class Dashboard:
                 case "queue-status":
                     return await objects.queue_status()
                 case "dead-letters":
-                    return await objects.failed_jobs(name, "dead")
+                    return await objects.failed_jobs(name, "dead", after)
                 case "retried-jobs":
-                    return await objects.failed_jobs(name, "delayed")
+                    return await objects.failed_jobs(name, "delayed", after)
                 case "schedules":
                     return await objects.schedules(after)
                 case "keys":
@@ -260,7 +279,7 @@ class Dashboard:
                 case "actor":
                     return await objects.actor(name, query.get("key", ""))
                 case "actor-letters":
-                    return await objects.actor_letters(name)
+                    return await objects.actor_letters(name, after)
         raise HTTPException(404)
 
     async def _change(self, request: Request) -> object:
@@ -270,7 +289,7 @@ class Dashboard:
             case "transfer":
                 await self._admin.transfer(change.name)
             case "snapshot":
-                await self._admin.take_snapshot()
+                await self._take_snapshot()
             case "add":
                 await self._admin.add(change.name, change.address, replaces=change.replaces)
             case "promote":
@@ -278,17 +297,36 @@ class Dashboard:
             case "remove":
                 await self._admin.remove(change.name)
             case "release":
-                async with AsyncSession(self._client) as session:
-                    await session.force_release(change.name)
-            case "retry-dead":
-                await self._objects.actors(change.name).aretry_dead(change.id)
-            case "drop-dead":
-                await self._objects.actors(change.name).adrop_dead(change.id)
+                is_released = await self._objects.release(change.name, change.tokens)
+                _check_found(is_released, "the named holder no longer has it")
+            case "retry-mail":
+                _check_letters(await self._objects.actors(change.name).aretry_dead(change.id))
+            case "drop-mail":
+                _check_letters(await self._objects.actors(change.name).adrop_dead(change.id))
+            case "retry-jobs":
+                async with AsyncJobs(change.name, cluster=self._client) as jobs:
+                    _check_letters(await jobs.retry_dead(change.id))
+            case "drop-jobs":
+                async with AsyncJobs(change.name, cluster=self._client) as jobs:
+                    _check_letters(await jobs.drop_dead(change.id))
             case "delete-actor":
-                await self._objects.actors(change.name).adelete(change.key)
+                deleted = await self._objects.actors(change.name).adelete(change.key)
+                _check_found(bool(deleted), "this actor no longer exists")
             case _:
                 raise HTTPException(404)
         return {}
+
+    async def _take_snapshot(self) -> None:
+        try:
+            await self._admin.take_snapshot()
+        except (InvalidState, ChangeRefused) as error:
+            if self._show_data:
+                raise
+            raise HTTPException(
+                409,
+                "no snapshot was taken, and the reason can quote stored data. To read it, use the"
+                " terminal, or start the dashboard with --show-data",
+            ) from error
 
     async def _call(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass POST /api/call/OBJECT/METHOD to the gateway."""
@@ -302,6 +340,15 @@ def _require(is_given: bool, option: str) -> None:
         raise HTTPException(403, f"start the dashboard with {option} to allow this")
 
 
+def _check_found(is_found: bool, cause: str) -> None:
+    if not is_found:
+        raise HTTPException(409, f"nothing was changed, because {cause}")
+
+
+def _check_letters(count: int) -> None:
+    _check_found(count > 0, "there is no such dead letter. It was retried or dropped meanwhile")
+
+
 def _encoded(value: object, status: int = 200) -> Response:
     headers = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
     return Response(msgspec.json.encode(value), status, headers, "application/json")
@@ -309,7 +356,9 @@ def _encoded(value: object, status: int = 200) -> Response:
 
 async def _refuse(_: Request, error: Any) -> Response:
     if isinstance(error, HTTPException):
-        return _encoded({"detail": error.detail}, error.status_code)
+        response = _encoded({"detail": error.detail}, error.status_code)
+        response.headers.update(error.headers or {})
+        return response
     statuses = {PermissionDenied: 403, NoSuchObject: 404, Refused: 409}
     status = next((each for kind, each in statuses.items() if isinstance(error, kind)), 502)
     # Only the text of `RemoteError` itself always names the class.

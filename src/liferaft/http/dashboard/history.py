@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from liferaft.admin.health import ClusterStatus
-from liferaft.admin.monitor import AsyncMonitor
+from liferaft.admin.monitor import AsyncMonitor, QuoteFreeMonitor
 from liferaft.client.client import Client
 from liferaft.cluster.status.report import NodeEvent, NodeStatus, Problem
 from liferaft.errors import LiferaftError
@@ -78,10 +78,14 @@ class History:
         # Compressed JSON, because an hour of moments would take 100 MB as objects.
         self._moments: deque[bytes] = deque(maxlen=SECONDS_KEPT)
 
-    async def run(self, client: Client) -> None:
-        """Add a moment each second until this is cancelled."""
+    async def run(self, client: Client, *, shows_data: bool) -> None:
+        """Add a moment each second until this is cancelled.
+
+        Without `shows_data`, problems and events quote no stored key, value or error.
+        """
         loop = asyncio.get_running_loop()
-        async with AsyncMonitor(client) as monitor:
+        monitor_class = AsyncMonitor if shows_data else QuoteFreeMonitor
+        async with monitor_class(client) as monitor:
             while True:
                 began = loop.time()
                 try:

@@ -35,7 +35,9 @@ export function Activity({ cluster, selected, onSelect }) {
   const [chosen, setChosen] = useState();
   const [pointed, setPointed] = useState();
   const end = cluster.moment.sample.time_wall;
-  const span = chosen ?? (end - cluster.samples[0].time_wall < 60 ? 60 : 300);
+  // After a restart of the dashboard, there is an old moment, but no sample yet.
+  const start = cluster.samples[0]?.time_wall ?? end;
+  const span = chosen ?? (end - start < 60 ? 60 : 300);
   const samples = cluster.samples.filter((sample) => sample.time_wall >= end - span);
   const share = (time) => Math.max(0, 1 - (end - time) / span);
   const timeAt = (event) => {

@@ -1,12 +1,19 @@
 // Actors: their classes and workers, and for one class its dead letters, keys and states.
 
-import { useContext, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { useData } from "./api.js";
 import * as parts from "./parts.js";
-import { HIDDEN, HIDDEN_ERROR, LastError, List, NOT_HOSTED } from "./recipes.js";
+import {
+  command,
+  DeadLetters,
+  HIDDEN_ERROR,
+  LastError,
+  List,
+  NOT_HOSTED,
+  stored,
+} from "./recipes.js";
 
-const { Card, ChangeButton, date, duration, html, marked, NONE, number, Permissions, Table } =
-  parts;
+const { Card, ChangeButton, date, duration, exact, html, marked, NONE, number, Table } = parts;
 
 /** Seconds after which a running method or a waiting mail is marked, as in the terminal. */
 const STUCK_AFTER = 60;
@@ -40,7 +47,7 @@ export function Actors({ name }) {
           <${Failing} mails=${status.failing} of=${name ?? "all classes"} />
           <//>
       `}
-      ${chosen.dead_letters > 0 && html`<${DeadLetters} stats=${chosen} />`}
+      ${chosen.dead_letters > 0 && html`<${DeadMail} stats=${chosen} />`}
       <${Instances} key=${chosen.name} name=${chosen.name} />
       <div class="columns even">
         <${Workers} workers=${status.workers} />
@@ -82,7 +89,7 @@ function LastFailure({ stats: { name, last_failure: failed } }) {
     <${Card} title="Last failed call of ${name}">
       <${Table} label="Table of the last failed call" head=${["Call", "Failed", "Error"]}>
         <tr>
-          <th scope="row" class="wide"><code>${subjectOf({
+          <th scope="row" class="wide key"><code>${subjectOf({
             class_name: name,
             ...failed,
           })}</code></th>
@@ -122,7 +129,9 @@ function Quotas() {
 }
 
 function subjectOf({ class_name, key, method }) {
-  return `${class_name}[${JSON.stringify(key)}].${method}`;
+  // The status has no key for an actor that was deleted or never stored.
+  if (!key) return `${class_name}.${method} (no stored actor)`;
+  return `${class_name}[${parts.literal(key)}].${method}`;
 }
 
 function Workers({ workers }) {
@@ -174,7 +183,7 @@ function Failing({ mails, of }) {
   const row = (each) =>
     html`
       <tr>
-        <th scope="row" class="wide"><code>${subjectOf(each)}</code></th>
+        <th scope="row" class="wide key"><code>${subjectOf(each)}</code></th>
         <td class="number">${each.attempts}</td>
         <td>${each.next_wall ? date(each.next_wall) : marked("dead letter", true)}</td>
         <td class="wide">
@@ -186,49 +195,21 @@ function Failing({ mails, of }) {
   return html`<${Table} label="Table of the failures of ${of}" head=${head}>${mails.map(row)}<//>`;
 }
 
-function DeadLetters({ stats: { name, dead_letters } }) {
-  const { allowChanges } = useContext(Permissions);
-  const buttons = (id) =>
-    ["Retry", "Drop"].map((verb) => {
-      const label = id ? verb : `${verb} all ${number(dead_letters)}`;
-      return html`<${ChangeButton} label=${label} change=${letterChange(verb, name, id)} />`;
-    });
-  const row = (letter) =>
+function DeadMail({ stats: { name, dead_letters } }) {
+  const cells = (letter) =>
     html`
-      <tr key=${letter.id}>
-        <th scope="row">${letter.id}</th>
-        <td>${date(letter.failed_wall)}</td>
-        <td class="wide"><code><b>${letter.key}</b></code></td>
-        <td class="wide"><code>${letter.method}(${letter.arguments ?? HIDDEN})</code></td>
-        <td class="wide"><${LastError} failed=${letter} /></td>
-        ${allowChanges && html`<td class="number">${buttons(letter.id)}</td>`}
-      </tr>
+      <th scope="row">${letter.id}</th>
+      <td>${date(letter.failed_wall)}</td>
+      <td class="wide key"><code><b>${exact(letter.key)}</b></code></td>
+      <td class="wide"><code>${letter.method}(${stored(letter.arguments)})</code></td>
+      <td class="wide">
+        <${LastError} failed=${letter} />
+      </td>
     `;
-  const head = ["Id", "Failed", "Key", "Call", "Last error", ...allowChanges ? ["#Change"] : []];
   return html`
-    <${List} title="First dead letters of ${name}" kind="actor-letters" name=${name}
-      head=${head}
-      row=${row} tools=${buttons()} empty="There are none." />
+    <${DeadLetters} group="actors" name=${name} count=${dead_letters} cells=${cells}
+      head=${["Id", "Failed", "Key", "Call", "Last error"]} />
   `;
-}
-
-/** Return the change for one dead letter, or without `id` for all of the class. */
-function letterChange(verb, name, id) {
-  const action = verb.toLowerCase();
-  return {
-    title: `${verb} ${id ? `dead letter ${id}` : "all dead letters"} of ${name}`,
-    text: action === "retry"
-      ? "The mail runs again, and can repeat its effects outside of the cluster."
-      : "The mail never runs. This cannot be undone.",
-    path: `changes/${action}-dead`,
-    body: () => JSON.stringify({ name, id }),
-    command: () => id ? command(action, name, `${id}`) : command(`${action} --all`, name),
-  };
-}
-
-function command(action, ...words) {
-  const separator = words.some((word) => word[0] === "-") ? "-- " : "";
-  return `liferaft actors ${action} ${separator}${words.map(parts.quoted).join(" ")}`;
 }
 
 function Instances({ name }) {
@@ -239,7 +220,7 @@ function Instances({ name }) {
       <tr key=${key}>
         <td class="wide">
           <button type="button" aria-pressed=${key === chosen}
-            onClick=${() => setChosen(key)}><code>${key}</code></button>
+            onClick=${() => setChosen(key)}><code>${exact(key)}</code></button>
         </td>
       </tr>
     `;
@@ -266,25 +247,25 @@ function Actor({ name, actorKey: key }) {
     html`
       <tr>
         <th scope="row"><code><b>${label}</b></code></th>
-        <td class="wide"><code>${text ?? HIDDEN}</code></td>
+        <td class="wide"><code>${stored(text)}</code></td>
       </tr>
     `;
   const timer = (each) =>
     html`
       <tr>
-        <th scope="row" class="wide"><code>${each.method}(${each.arguments ?? HIDDEN})</code></th>
+        <th scope="row" class="wide"><code>${each.method}(${stored(each.arguments)})</code></th>
         <td>${date(each.due_wall)}</td>
-        <td class="wide">${(each.error ?? HIDDEN_ERROR) || NONE}</td>
+        <td class="wide">${each.error === "" ? NONE : stored(each.error, HIDDEN_ERROR)}</td>
       </tr>
     `;
   const table = (label, head, rows) =>
     rows.length > 0 && html`<${Table} label="Table of the ${label}" head=${head}>${rows}<//>`;
   const deletion = {
-    title: `Delete ${name}[${JSON.stringify(key)}]`,
+    title: `Delete ${name}[${parts.literal(key)}]`,
     text: "This deletes its state, timers, mail and dead letters, and cannot be undone.",
     path: "changes/delete-actor",
     body: () => JSON.stringify({ name, key }),
-    command: () => command("delete", name, key),
+    command: () => command("actors delete", name, key),
   };
   const tools = data && html`
     <span class="muted">version ${data.version}; mails: ${number(data.mails)}; timers: ${number(
@@ -293,7 +274,7 @@ function Actor({ name, actorKey: key }) {
     <${ChangeButton} label="Delete" change=${deletion} />
   `;
   return html`
-    <${Card} title="State of ${key}" tools=${tools}>
+    <${Card} title="State of ${exact(key)}" tools=${tools}>
       <${parts.Failure} error=${error} />
       ${data === null && html`<p class="empty">This actor does not exist.</p>`}
       ${data && table("attributes", ["Attribute", "Value"], data.attributes.map(attribute))}

@@ -50,17 +50,24 @@ async function follow(path, take) {
   }
 }
 
-/** Return the JSON of a GET, or of a POST with the text `body`. An error has the HTTP `status`. */
-export async function request(path, body) {
+/** Return the text of a GET, or of a POST with the text `body`. An error has the HTTP `status`. */
+export async function requestText(path, body) {
   const response = await send(path, body);
-  const answer = await response.json().catch(() => ({ detail: response.statusText }));
-  if (response.ok) return answer;
-  throw Object.assign(new Error(answer.detail || answer.title), { status: response.status });
+  if (response.ok) return response.text();
+  // A proxy answers with HTML while the dashboard restarts.
+  const answer = await response.json().catch(() => ({}));
+  const text = answer.detail || answer.title || `the server answered with ${response.status}`;
+  throw Object.assign(new Error(text), { status: response.status });
+}
+
+/** Return the JSON of a GET. */
+export async function request(path) {
+  return JSON.parse(await requestText(path));
 }
 
 /**
  * Read a path unless it is null, and again every two seconds if `repeats`. The last data stays
- * after an error.
+ * after an error. `readWall` is the time at which it arrived.
  */
 export function useData(path, repeats = true) {
   const [state, setState] = useState({});
@@ -70,7 +77,7 @@ export function useData(path, repeats = true) {
     const read = async () => {
       try {
         const data = await request(path);
-        if (isCurrent) setState({ path, data });
+        if (isCurrent) setState({ path, data, readWall: Date.now() / 1000 });
       } catch (error) {
         if (isCurrent) setState((old) => ({ ...(old.path === path && old), path, error }));
       }
@@ -113,7 +120,9 @@ export function useCluster() {
 }
 
 function updated(cluster, { moment, events }) {
-  const isNew = moment && moment.sample.time_wall !== cluster.samples.at(-1)?.time_wall;
+  // A dashboard that has just started has no moment yet. The page keeps its last one, as old data.
+  if (!moment) return cluster;
+  const isNew = moment.sample.time_wall !== cluster.samples.at(-1)?.time_wall;
   return {
     ...cluster,
     moment,

@@ -19,16 +19,12 @@ const KINDS = { healthy: "good", degraded: "warning", unavailable: "bad" };
 /** Seconds without data after which the page no longer claims to know the health. */
 const STALE_AFTER = 4;
 
-function showStatus(click) {
-  click.preventDefault();
-  show("status");
-}
-
 function App() {
   const cluster = useCluster();
   const [hash, setHash] = useState(location.hash);
   const [past, setPast] = useState(null);
   const [change, setChange] = useState(null);
+  const [failure, setFailure] = useState(null);
   const [, setTick] = useState(0);
   useEffect(() => {
     addEventListener("hashchange", () => {
@@ -48,7 +44,13 @@ function App() {
   const clusterName = cluster.moment?.status.cluster_name;
   document.title = [health, clusterName, "liferaft"].filter(Boolean).join(" · ");
   const isAvailable = health && health !== "unavailable";
-  const select = (time) => request(`status?time=${time}`).then(setPast);
+  const reporting = (reading) => reading.then(() => setFailure(null), setFailure);
+  const select = (time) => reporting(request(`status?time=${time}`).then(setPast));
+  const showStatus = (click) => {
+    click.preventDefault();
+    reporting(show("status"));
+  };
+  useEffect(() => setFailure(null), [health, hash]);
   const permissions = {
     allowChanges: cluster.allow_changes && moment !== past,
     showData: cluster.show_data,
@@ -74,6 +76,7 @@ function App() {
       </header>
       <main>
         ${!health && html`<${NoData} error=${cluster.error} hasData=${Boolean(moment)} />`}
+        <${parts.Failure} error=${failure} />
         ${moment && moment === past && html`
           <p class="past" role="status">
             This is the cluster at ${clock(past.sample.time_wall)}.
@@ -91,7 +94,9 @@ function App() {
           </div>
         `)}
       </main>
-      ${change && html`<${ChangeDialog} change=${change} onClose=${() => setChange(null)} />`}
+      ${change &&
+        html`<${ChangeDialog} key=${change.title} change=${change} onClose=${() =>
+          setChange(null)} />`}
     <//>
   `;
 }

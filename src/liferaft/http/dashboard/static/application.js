@@ -168,7 +168,7 @@ function tableRow(row) {
   ];
   return html`
     <tr key=${row.link}>
-      <th scope="row" class="wide"><a href=${row.link}>${row.name}</a></th>
+      <th scope="row" class="wide"><a href=${row.link}>${parts.exact(row.name)}</a></th>
       <td class="muted">${row.kind}</td>
       ${cells.map((cell) => html`<td class="number">${cell}</td>`)}
     </tr>

@@ -43,9 +43,8 @@ function Methods({ object }) {
     html`
       <tr key=${method.name}>
         <th scope="row" class="wide">
-          <code title=${method.signature}><b>${method.name}</b>(${method.parameters.join(
-            ", ",
-          )})</code>
+          <code title=${method.signature}><b>${method.name}</b>(${Object.keys(method.parameters)
+            .join(", ")})</code>
           <div class="muted">${method.doc.replaceAll("`", "")}</div>
         </th>
         <td><span class="badge">${method.is_query ? "query" : "command"}</span></td>
@@ -71,27 +70,42 @@ function Methods({ object }) {
 
 function call(object, method) {
   const given = (values) => Object.entries(values).filter(([, text]) => text !== "");
+  const json = (name, text) => asJson(text, method.parameters[name]);
   return {
     title: `Call ${object.name}.${method.name}`,
-    text: `${method.name}${method.signature}. Write each argument as JSON; a text needs no quotes.`,
-    fields: Object.fromEntries(method.parameters.map((name) => [name, name])),
+    text: `${method.signature}. Write each argument as JSON; a text needs no quotes.`,
+    fields: Object.fromEntries(Object.keys(method.parameters).map((name) => [name, name])),
     path: `call/${encodeURIComponent(object.name)}/${encodeURIComponent(method.name)}`,
     showsResult: true,
     // The texts are joined, not parsed, because JavaScript would round large integers.
-    body: (values) => `{${given(values).map(([name, text]) => `"${name}":${asJson(text)}`)}}`,
+    body: (values) => `{${given(values).map(([name, text]) => `"${name}":${json(name, text)}`)}}`,
     command: (values) => {
-      const options = given(values).map(([name, text]) => ` --${name} ${quoted(text)}`);
+      // The terminal takes a text without quotes only if it is not JSON itself.
+      const word = (name, text) => quoted(isJson(text) ? json(name, text) : text);
+      const options = given(values).map(([name, text]) => ` --${name} ${word(name, text)}`);
       return `liferaft call ${quoted(`${object.name}.${method.name}`)}${options.join("")}`;
     },
   };
 }
 
-function asJson(text) {
+/** The types whose values are strings in JSON. */
+const TEXTS = ["str", "bytes", "bytearray", "memoryview", "UUID", "date", "time", "datetime"];
+
+/** Return typed text as JSON, for a parameter that allows these `types`. */
+function asJson(text, types) {
+  if (!isJson(text)) return JSON.stringify(text);
+  const value = JSON.parse(text);
+  if (typeof value === "string" || (value === null && types.includes("None"))) return text;
+  const takesOnlyText = types.every((type) => type === "None" || TEXTS.includes(type));
+  return takesOnlyText ? JSON.stringify(text) : text;
+}
+
+function isJson(text) {
   try {
     JSON.parse(text);
-    return text;
+    return true;
   } catch {
-    return JSON.stringify(text);
+    return false;
   }
 }
 
@@ -116,7 +130,7 @@ function State({ name }) {
 
 /** The children of one value from the position `start` on, and a button for the next page. */
 function Page({ name, path, start }) {
-  const { data, error } = useData(
+  const { data, error, readWall } = useData(
     `state?${new URLSearchParams({ object: name, path, start })}`,
     false,
   );
@@ -125,7 +139,11 @@ function Page({ name, path, start }) {
     return error ? html`<${Failure} error=${error} />` : html`<p class="muted">Reading…</p>`;
   }
   const next = start + data.items.length;
+  const age = duration(Math.round(Date.now() / 1000 - readWall));
+  const note = `Read at ${parts.clock(readWall)}, ${age} ago. It does not update by itself, ` +
+    "but each part is read when you open it.";
   return html`
+    ${path.length === 0 && start === 0 && html`<p class="muted read">${note}</p>`}
     ${data.items.map((item, index) =>
       html`<${Item} name=${name} path=${[...path, start + index]} item=${item} />`
     )}
@@ -141,7 +159,7 @@ function Page({ name, path, start }) {
 
 function Item({ name, path, item }) {
   const [isOpen, setOpen] = useState(false);
-  const line = html`<b>${item.label}</b> <span class=${
+  const line = html`<b>${parts.exact(item.label)}</b> <span class=${
     item.size ? "muted" : ""
   }>${item.text}</span>`;
   return !item.size ? html`<div class="leaf">${line}</div>` : html`

@@ -3,7 +3,7 @@
 import { createContext, h } from "preact";
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import htm from "htm";
-import { request } from "./api.js";
+import { requestText, useData } from "./api.js";
 
 export const html = htm.bind(h);
 
@@ -49,6 +49,39 @@ export function sentence(text) {
 /** Return a word of a shell command. */
 export function quoted(word) {
   return /^[\w.:@/][\w.:@/=-]*$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+}
+
+/** Spaces that a reader cannot count, and characters that are invisible or look like a space. */
+const UNCLEAR = /^ +| +$| {2,}|(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}␣]/gu;
+
+/** Return a key or a name in quotes, with a visible sign for each unclear character. */
+export function literal(text) {
+  const escaped = (found) =>
+    found.split("").map((unit) =>
+      unit === " " ? "␣" : `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`
+    ).join("");
+  const inner = JSON.stringify(text).slice(1, -1).replace(UNCLEAR, escaped);
+  // An accent can be part of its letter or follow it, and both look the same.
+  return `"${text === text.normalize() ? inner : inner.replace(/[^ -~␣]/g, escaped)}"`;
+}
+
+/** Return a key or a name so that no other one looks the same. Most need no quotes. */
+export function exact(text) {
+  const isClear = /^[^"]/.test(text) && text.search(UNCLEAR) < 0 && text === text.normalize();
+  return isClear ? text : literal(text);
+}
+
+/** Lay out JSON, or lines of it, without parsing, which would round large integers. */
+function indented(json) {
+  let depth = 0;
+  const newLine = () => `\n${"  ".repeat(depth)}`;
+  return json.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\[\]|\{\}|[[\]{},:]/g, (token) => {
+    if (token.length > 1) return token;
+    if (token === ":") return ": ";
+    if ("[{".includes(token)) depth += 1;
+    if ("]}".includes(token)) depth -= 1;
+    return "]}".includes(token) ? newLine() + token : token + newLine();
+  });
 }
 
 /** Return the link to a view, or to the page of one class or queue in it. */
@@ -105,6 +138,21 @@ export function Table({ label, head, children }) {
         <tbody>${children}</tbody>
       </table>
     </div>
+  `;
+}
+
+/** A stored text. Of a long one, `text` has only the `start`, and the `path` of the whole. */
+export function Stored({ text }) {
+  const [opened, setOpened] = useState(null);
+  const isOpen = opened === text.path;
+  const { data: whole, error } = useData(isOpen ? text.path : null, false);
+  if (!text.path) return text;
+  return html`
+    ${whole ? html`<span class="whole" tabindex="0">${whole}</span>` : `${text.start}… `}
+    <button type="button" class="more" onClick=${() => setOpened(isOpen ? null : text.path)}>
+      ${isOpen ? "Show less" : `Show all ${number(text.length)} characters`}
+    </button>
+    <${Failure} error=${error} />
   `;
 }
 
@@ -168,26 +216,33 @@ export function ChangeButton({ label, change }) {
   `;
 }
 
+const NO_ANSWER =
+  "the connection to the dashboard failed, so this may or may not have been done. Check that first";
+
 /**
  * Asks whether to make a change. A change has a `title`, a `text`, the `path` to which it posts,
  * its input `fields` with their labels, and functions from their values to the `body` of the
- * request and to the equivalent `command`.
+ * request and to the equivalent `command`. A `difference` says how that command differs.
  */
 export function ChangeDialog({ change, onClose }) {
   const dialog = useRef();
-  const [values, setValues] = useState({});
-  const [state, setState] = useState({});
+  const { confirm } = useContext(Permissions);
+  const [values, setValues] = useState(change.values ?? {});
+  const [state, setState] = useState({ error: change.error });
   useEffect(() => dialog.current.showModal(), []);
 
   const submit = async (event) => {
     event.preventDefault();
     setState({ isRunning: true });
     try {
-      const result = await request(change.path, change.body(values));
-      if (change.showsResult) setState({ result: JSON.stringify(result, null, 2) });
+      const result = await requestText(change.path, change.body(values));
+      if (change.showsResult) setState({ result: indented(result) || "The stream was empty." });
       else dialog.current?.close();
-    } catch (error) {
-      setState({ error });
+    } catch (failure) {
+      const error = failure.status ? failure : new Error(NO_ANSWER);
+      // The operator may have closed the dialog while it waited, and must still see the failure.
+      if (dialog.current) setState({ error });
+      else confirm({ ...change, values, error });
     }
   };
   const field = ([name, label]) => {
@@ -200,13 +255,13 @@ export function ChangeDialog({ change, onClose }) {
         <h2 id="change-title">${change.title}</h2>
         <p>${change.text}</p>
         ${Object.entries(change.fields ?? {}).map(field)}
-        <p class="muted">The same from a terminal:</p>
+        <p class="muted">${change.difference ?? "The same from a terminal"}:</p>
         <${Command} text=${change.command(values)} />
         <${Failure} error=${state.error} />
         ${state.result && html`<pre role="status" tabindex="0">${state.result}</pre>`}
         <footer>
           <button type="button" autofocus=${!change.fields} onClick=${() => dialog.current.close()}>
-            ${state.result ? "Close" : "Cancel"}
+            ${state.result || state.error || state.isRunning ? "Close" : "Cancel"}
           </button>
           <button class="primary" disabled=${state.isRunning}>
             ${state.isRunning ? "Waiting…" : "Confirm"}

@@ -4,10 +4,9 @@ import { useContext, useState } from "preact/hooks";
 import { useData } from "./api.js";
 import * as parts from "./parts.js";
 
-const { ChangeButton, date, html, NONE, number, Permissions, quoted } = parts;
+const { ChangeButton, date, exact, html, NONE, number, Permissions, quoted } = parts;
 
-export const HIDDEN =
-  html`<span class="muted" title="Start the dashboard with --show-data">hidden</span>`;
+const HIDDEN = html`<span class="muted" title="Start the dashboard with --show-data">hidden</span>`;
 
 export const HIDDEN_ERROR = html`
   <span class="muted">hidden: start the dashboard with <code>--show-data</code></span>
@@ -18,10 +17,15 @@ export const NOT_HOSTED = html`
     class="empty">The cluster does not host this recipe. Start the nodes with <code>--recipes</code>.</p>
 `;
 
+/** Return a stored text, which is null without --show-data. */
+export function stored(text, hidden = HIDDEN) {
+  return text == null ? hidden : html`<${parts.Stored} text=${text} />`;
+}
+
 export function LastError({ failed: { error, traceback } }) {
   const { showData } = useContext(Permissions);
   return html`
-    ${showData ? error : HIDDEN_ERROR} ${traceback && html`
+    ${showData ? stored(error) : HIDDEN_ERROR} ${traceback && html`
       <details class="traceback">
         <summary>Traceback</summary>
         <pre>${traceback}</pre>
@@ -74,20 +78,19 @@ export function Locks() {
     `;
   const holder = (claim) =>
     html`
-      <code>${claim.owner}</code> <span class="badge">token ${claim.token}</span> ${claim.value}
+      <code>${exact(claim.owner)}</code> <span class="badge">token ${claim.token}</span>
+      ${" "}${stored(claim.value, "")}
     `;
   const row = (lock) =>
     html`
       <tr key=${lock.name}>
-        <th scope="row" class="wide"><code><b>${lock.name}</b></code></th>
+        <th scope="row" class="wide key"><code><b>${exact(lock.name)}</b></code></th>
         <td>${[...lock.holders, ...lock.waiters][0].kind}${lock.size > 1 && ` of ${lock.size}`}</td>
         <td class="wide">${claims(lock.holders, lock.holder_count, holder)}</td>
         <td class="wide">${claims(lock.waiters, lock.waiter_count, (claim) =>
-          html`<code>${claim.owner}</code>`)}</td>
+          html`<code>${exact(claim.owner)}</code>`)}</td>
         ${allowChanges && html`
-          <td class="number">
-            <${ChangeButton} label="Release" change=${release(lock.name)} />
-          </td>
+          <td class="number">${releaseButton(lock)}</td>
         `}
       </tr>
     `;
@@ -98,37 +101,91 @@ export function Locks() {
   `;
 }
 
-function release(name) {
-  return {
-    title: `Release ${name}`,
-    text:
-      "The holders learn this at their next renewal and stop their work. Then the next waiter gets it.",
+function releaseButton({ name, holders }) {
+  // A server has a lease of its own, which no release ends.
+  const grants = holders.filter((claim) => claim.kind !== "server");
+  const named = grants.map((claim) => `${exact(claim.owner)} (token ${claim.token})`).join(", ");
+  const change = {
+    title: `Release ${exact(name)}`,
+    text: `Take it from ${named}. A holder learns this at its next renewal and stops its work. ` +
+      "Then the next waiter gets it. A holder that is not named here keeps it.",
     path: "changes/release",
-    body: () => JSON.stringify({ name }),
-    command: () => `liferaft locks release ${name[0] === "-" ? "-- " : ""}${quoted(name)}`,
+    body: () => JSON.stringify({ name, tokens: grants.map((claim) => claim.token) }),
+    difference: "From a terminal, you can take it from all who hold it at that time",
+    command: () => command("locks release", name),
+  };
+  return grants.length > 0 && html`<${ChangeButton} label="Release" change=${change} />`;
+}
+
+/** Return a command of liferaft. Without "--", it would take a word such as -a for an option. */
+export function command(action, ...words) {
+  const separator = words.some((word) => word[0] === "-") ? "-- " : "";
+  return `liferaft ${action} ${separator}${words.map(quoted).join(" ")}`;
+}
+
+const LETTERS = {
+  actors: { noun: "mail", path: "mail", list: "actor-letters" },
+  queue: { noun: "job", path: "jobs", list: "dead-letters" },
+};
+
+/** The `count` dead letters of a class or a queue. `group` is a key of `LETTERS`. */
+export function DeadLetters({ group, name, count, head, cells }) {
+  const { allowChanges } = useContext(Permissions);
+  const buttons = (id) =>
+    ["Retry", "Drop"].map((verb) => {
+      const label = id ? verb : `${verb} all ${number(count)}`;
+      return html`<${ChangeButton} label=${label} change=${letterChange(verb, group, name, id)} />`;
+    });
+  const row = (letter) =>
+    html`
+      <tr key=${letter.id}>
+        ${cells(letter)}${allowChanges && html`<td class="number">${buttons(letter.id)}</td>`}
+      </tr>
+    `;
+  return html`
+    <${List} key=${name} title="Dead letters of ${exact(name)}" kind=${LETTERS[group].list}
+      name=${name} head=${[...head, ...allowChanges ? ["#Change"] : []]} row=${row}
+      tools=${count > 0 && buttons()} empty="There are none." />
+  `;
+}
+
+/** Return the change for one dead letter, or without `id` for all. */
+function letterChange(verb, group, name, id) {
+  const action = verb.toLowerCase();
+  const { noun, path } = LETTERS[group];
+  const words = `${group} ${action}`;
+  return {
+    title: `${verb} ${id ? `dead letter ${id}` : "all dead letters"} of ${exact(name)}`,
+    text: action === "retry"
+      ? `The ${noun} runs again, and can repeat its effects outside of the cluster.`
+      : `The ${noun} never runs. This cannot be undone.`,
+    path: `changes/${action}-${path}`,
+    body: () => JSON.stringify({ name, id }),
+    command: () => id ? command(words, name, `${id}`) : command(`${words} --all`, name),
   };
 }
 
 function FailedJobs({ name }) {
-  const row = (job) =>
+  // The card above reports a failure of the same request.
+  const { data: queues } = useData(`recipes/queues?${new URLSearchParams({ name })}`);
+  const cells = (job) =>
     html`
-      <tr key=${job.id}>
-        <th scope="row">${job.id}</th>
-        <td>${date(job.added_wall)}</td>
-        <td class="number">${job.attempts}</td>
-        <td class="wide"><code>${job.body ?? HIDDEN}</code></td>
-        <td class="wide">
-          <${LastError} failed=${job} />
-        </td>
-      </tr>
+      <th scope="row">${job.id}</th>
+      <td>${date(job.added_wall)}</td>
+      <td class="number">${job.attempts}</td>
+      <td class="wide"><code>${stored(job.body)}</code></td>
+      <td class="wide">
+        <${LastError} failed=${job} />
+      </td>
     `;
+  const row = (job) => html`<tr key=${job.id}>${cells(job)}</tr>`;
   const head = ["Id", "Added", "#Attempts", "Value", "Last error"];
   return html`
-    <${List} title="First dead letters of ${name}" kind="dead-letters" name=${name}
-      head=${head} row=${row} empty="There are none." />
-    <${List} title="Failed jobs of ${name} that will run again" kind="retried-jobs"
-      name=${name}
-      head=${head} row=${row} empty="There are none among the first delayed jobs." />
+    <${DeadLetters} group="queue" name=${name} count=${queues?.rows[0].dead} head=${head}
+      cells=${cells} />
+    <${List} key=${name} title="Failed jobs of ${exact(name)} that will run again"
+      kind="retried-jobs" name=${name} head=${head} row=${row}
+      empty="There are none on this page of the delayed jobs." />
   `;
 }
 
@@ -138,7 +195,7 @@ export function Queues({ name }) {
     html`
       <tr key=${counts.queue}>
         <th scope="row" class="wide">
-          <a href=${parts.linkTo("queues", counts.queue)}>${counts.queue}</a>
+          <a href=${parts.linkTo("queues", counts.queue)}>${exact(counts.queue)}</a>
         </th>
         ${["ready", "delayed", "running", "idle_workers"].map((key) =>
           html`<td class="number">${number(counts[key])}</td>`
@@ -151,12 +208,12 @@ export function Queues({ name }) {
     if (is_skipped) return html`<mark>skipped</mark> ${result.replace("skipped: ", "")}`;
     if (result === "ok") return "✓ ok";
     if (result === "") return "no result yet";
-    return html`<mark class="bad">✕ failed</mark> ${result ?? HIDDEN_ERROR}`;
+    return html`<mark class="bad">✕ failed</mark> ${stored(result, HIDDEN_ERROR)}`;
   };
   const schedule = (each) =>
     html`
       <tr key=${each.name}>
-        <th scope="row" class="wide"><code><b>${each.name}</b></code></th>
+        <th scope="row" class="wide key"><code><b>${exact(each.name)}</b></code></th>
         <td><code>${each.expression}</code><div class="muted">${each.time_zone}</div></td>
         <td>
           ${each.is_overdue && html`<div><mark class="bad">overdue since</mark></div>`}
@@ -172,7 +229,7 @@ export function Queues({ name }) {
   const head = ["Queue", "#Ready", "#Delayed", "#Running", "#Idle workers", "#Dead letters"];
   if (name) {
     return html`
-      <${List} key=${name} title="Queue ${name}" kind="queues" name=${name}
+      <${List} key=${name} title="Queue ${exact(name)}" kind="queues" name=${name}
         row=${queue} head=${head}
         tools=${html`<a href="#queues">All queues</a>`} />
       <${FailedJobs} name=${name} />
@@ -192,11 +249,11 @@ export function Keys() {
   const row = (entry) =>
     html`
       <tr key=${entry.key}>
-        <th scope="row" class="wide">
-          <code><b>${entry.key}</b></code> ${entry.has_lease &&
+        <th scope="row" class="wide key">
+          <code><b>${exact(entry.key)}</b></code> ${entry.has_lease &&
             html`<span class="badge">lease</span>`}
         </th>
-        <td class="wide"><code>${entry.value ?? HIDDEN}</code></td>
+        <td class="wide"><code>${stored(entry.value)}</code></td>
         <td class="number">${parts.size(entry.size_bytes)}</td>
         <td class="number">${number(entry.version)}</td>
         <td class="number">${number(entry.revision)}</td>

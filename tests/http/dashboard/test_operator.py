@@ -1,0 +1,389 @@
+"""What an operator meets in Chromium: restarts, changes that come too late, and awkward data."""
+
+import json
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Locator, Page, Route, expect
+
+import liferaft
+from liferaft.node.local_cluster import free_addresses
+from liferaft.recipes import Jobs, Store
+from liferaft.recipes.coordination import Coordination
+from tests.cli.provisioned import Provisioned, get
+from tests.cli.recipes import LIFERAFT, line_of
+from tests.docs.pages import wait_until
+from tests.http.dashboard.test_actors import WITH_ONE_ATTEMPT
+from tests.support.browser import IN_CHROMIUM, check_view, open_page
+from tests.support.running import running
+
+pytestmark = IN_CHROMIUM
+
+SHOP = """
+from dataclasses import dataclass
+from typing import Literal
+
+@dataclass
+class Options:
+    dry_run: bool = False
+
+class Shop:
+    def __init__(self) -> None:
+        self.note: str = "n" * 400 + "the end"
+        self.wipes: int = 0
+
+    def add(self, name: str, size: Literal["1", "2"], tag: str | None, count: int | str) -> dict:
+        return {"given": repr([name, size, tag, count]), "sums": [2**53 + 1, 1.0], "none": []}
+
+    def wipe(self, options: Options) -> int:
+        self.wipes += not options.dry_run
+        return self.wipes
+"""
+
+MOUNTED = """
+import sys, uvicorn
+from starlette.applications import Starlette
+from starlette.routing import Mount
+from liferaft.http.dashboard import Dashboard
+
+app = Starlette(routes=[Mount("/cluster", Dashboard(sys.argv[1], token="fixed"))])
+uvicorn.run(app, port=int(sys.argv[2]), log_level="error")
+"""
+
+LONG = "long " * 60 + "the end"
+
+
+class Mailer:
+    def __init__(self) -> None:
+        self.text = ""
+
+    def keep(self, text: str) -> None:
+        self.text = text
+
+    def fail(self, text: str) -> None:
+        raise OSError("refused")
+
+
+@pytest.fixture(scope="module")
+def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    folder = tmp_path_factory.mktemp("node")
+    (folder / "shop.py").write_text(SHOP)
+    (address,) = free_addresses(1)
+    options = ["--id=n1", f"--peers=n1={address}", "--data=n1", "--object=shop:Shop", "--recipes"]
+    with running(sys.executable, "-c", WITH_ONE_ATTEMPT, "node", *options, cwd=folder):
+        assert wait_until(lambda: liferaft.status(address).health == "healthy")
+        yield address
+
+
+@pytest.fixture(scope="module")
+def url(address: str) -> Iterator[str]:
+    options = [address, "--listen=127.0.0.1:0", "--json", "--show-data", "--allow-changes"]
+    with running(*LIFERAFT, "dashboard", *options) as dashboard:
+        yield json.loads(line_of(dashboard))["url"]
+
+
+@pytest.fixture(scope="module")
+def shared_page() -> Iterator[Page]:
+    # The test of HTTPS has a certificate of the cluster's own authority.
+    with open_page(ignore_https_errors=True) as page:
+        yield page
+
+
+@pytest.fixture
+def page(shared_page: Page) -> Iterator[Page]:
+    yield shared_page
+    shared_page.unroute_all(behavior="ignoreErrors")
+    shared_page.goto("about:blank")
+
+
+@pytest.fixture
+def mailers(address: str) -> Iterator[liferaft.Actors[Mailer]]:
+    with closing(liferaft.Actors(Mailer, cluster=address)) as mailers:
+        with liferaft.Worker([Mailer], cluster=address):
+            yield mailers
+        mailers.delete_all()
+
+
+def show(page: Page, url: str, view: str) -> None:
+    page.goto(url)
+    page.get_by_role("link", name=view, exact=True).click()
+
+
+def button(within: Page | Locator, name: str) -> Locator:
+    return within.get_by_role("button", name=name, exact=True)
+
+
+def expect_refusal(page: Page, text: str) -> None:
+    button(page, "Confirm").click()
+    expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text(text)
+    button(page, "Close").click()
+
+
+def confirm(page: Page) -> None:
+    button(page, "Confirm").click()
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+def test_the_page_outlives_a_restart_of_its_web_server(page: Page, address: str) -> None:
+    (listen,) = free_addresses(1)
+    command = [sys.executable, "-c", MOUNTED, address, listen.rpartition(":")[2]]
+    health = page.get_by_role("region", name="Health")
+
+    with running(*command) as server:
+        assert wait_until(lambda: get(listen, "/")[0] == 404)
+        page.goto(f"http://{listen}/cluster/#token=fixed")
+        expect(health).to_contain_text("Nodes healthy")
+        server.kill()
+    expect(health).to_contain_text("No current data")
+    page.get_by_role("button", name=re.compile("started at")).click()
+    expect(page.get_by_role("alert")).to_be_visible()
+
+    with running(*command):
+        expect(health).to_contain_text("Nodes healthy")
+        expect(page.get_by_role("alert")).to_have_count(0)
+        assert [] == page.page_errors()
+
+
+def test_release_takes_a_lock_only_from_the_holder_that_it_names(
+    page: Page, url: str, address: str
+) -> None:
+    locks = liferaft.connect(Coordination, address, name="Coordination")
+    ann, bob = locks.open("ann", 600), locks.open("bob", 600)
+    token = locks.claim(ann, 1, "deploy")
+    locks.claim(bob, 1, "deploy")
+    dialog = page.get_by_role("dialog")
+    show(page, url, "Locks")
+
+    button(page, "Release deploy").click()
+    expect(dialog).to_contain_text(f"Take it from ann (token {token}).")
+    locks.release(ann, 1)
+    expect_refusal(page, "Nothing was changed, because the named holder no longer has it")
+    assert [] == locks.renew(bob)
+
+    expect(page.get_by_role("row", name="deploy")).not_to_contain_text("ann")
+    button(page, "Release deploy").click()
+    expect(dialog).to_contain_text("Take it from bob")
+    button(page, "Confirm").click()
+    assert wait_until(lambda: locks.renew(bob) == [1])
+    expect(button(page, "Waiting…")).to_be_visible()
+    locks.release(bob, 1)
+    expect(dialog).to_have_count(0)
+    liferaft.close(locks)
+
+
+@pytest.mark.parametrize("title", ["Retry dead letter", "Drop all dead letters", "Delete Mailer"])
+def test_a_change_of_actors_that_comes_too_late_says_so(
+    page: Page, url: str, mailers: liferaft.Actors[Mailer], title: str
+) -> None:
+    mailers["ann"].keep("")
+    liferaft.send(mailers["ann"].fail, "")
+    assert wait_until(lambda: list(mailers.dead_letters()))
+    show(page, url, "Actors")
+    button(page, "ann").click()
+
+    page.get_by_role("button", name=title).click()
+    mailers.delete("ann")
+
+    expect_refusal(page, "Nothing was changed")
+
+
+def test_a_failure_appears_although_its_dialog_was_closed(page: Page, url: str) -> None:
+    held: list[Route] = []
+    page.route("**/api/changes/snapshot", lambda route: held.append(route))  # noqa: PLW0108
+    page.goto(url)
+    button(page, "Take a snapshot").click()
+    with page.expect_request("**/api/changes/snapshot"):
+        button(page, "Confirm").click()
+    button(page, "Close").click()
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+    held[0].abort()
+
+    expect(page.get_by_role("dialog")).to_contain_text("may or may not have been done")
+
+
+def test_a_call_has_exact_arguments_and_results_and_the_state_has_its_time(
+    page: Page, url: str
+) -> None:
+    dialog, tree = page.get_by_role("dialog"), page.locator(".tree")
+    show(page, url, "Objects")
+    page.get_by_role("button", name=re.compile("^Shop")).click()
+    expect(tree).to_contain_text("wipes 0")
+
+    def call(**texts: str) -> None:
+        for name, text in texts.items():
+            dialog.get_by_label(name, exact=True).fill(text)
+        button(dialog, "Confirm").click()
+
+    button(page, "Call Shop.add").click()
+    expect(dialog.get_by_role("paragraph").first).to_have_text(re.compile(r"^add\(name: str"))
+    call(name="42", size="1", tag="true", count="9007199254740993")
+    expect(dialog.get_by_role("status")).to_have_text("""{
+        "given": "['42', '1', 'true', 9007199254740993]",
+        "sums": [ 9007199254740993, 1.0 ],
+        "none": []
+    }""")
+    expect(dialog).to_contain_text("""--name '"42"' --size '"1"'""")
+    call(name="null", tag="null", count='"7"')
+    expect(dialog.get_by_role("status")).to_contain_text("['null', '1', None, '7']")
+    button(page, "Close").click()
+
+    button(page, "Call Shop.wipe").click()
+    call(options='{"dryrun": true}')
+    expect(dialog.get_by_role("alert")).to_contain_text("dryrun")
+    call(options="{}")
+    expect(dialog.get_by_role("status")).to_have_text("1")
+    button(page, "Close").click()
+
+    expect(tree).to_contain_text(re.compile(r"Read at \d\d:\d\d:\d\d, \d+\s\w+ ago"))
+    expect(tree).to_contain_text("wipes 0")
+    button(page, "Read again").click()
+    expect(tree).to_contain_text("wipes 1")
+    tree.get_by_text("note").click()
+    expect(tree).to_contain_text("400 'the end'")
+
+
+def test_keys_that_differ_look_different_and_a_long_one_leaves_room_for_values(
+    page: Page, url: str, address: str, mailers: liferaft.Actors[Mailer]
+) -> None:
+    shown = {
+        " a b": '"␣a b"',
+        '"␣a b"': r'"\"\u2423a b\""',
+        "a  b": '"a␣␣b"',
+        "a b": "a b",
+        "a b ": '"a b␣"',
+        "a\N{NO-BREAK SPACE}b": r'"a\u00a0b"',
+        "e\N{COMBINING ACUTE ACCENT}": r'"e\u0301"',
+        "é": "é",
+    }
+    with Store(address) as store:
+        for key in shown:
+            mailers[key].keep("")
+            store.put(key, "a value of some words " * 4)
+        store.put("ü" * 500, "x")
+
+    show(page, url, "Keys")
+    keys = page.get_by_role("rowheader")
+    expect(keys).to_have_text([*shown.values(), "ü" * 500])
+    key_box, value_box = keys.first.bounding_box(), page.get_by_role("cell").first.bounding_box()
+    assert key_box
+    assert value_box
+    assert key_box["width"] < value_box["width"]
+
+    page.get_by_role("link", name="Actors", exact=True).click()
+    expect(page.get_by_label("Table: Actors of").get_by_role("button")).to_have_text(
+        list(shown.values())
+    )
+    button(page, '"a␣␣b"').click()
+    button(page, 'Delete Mailer["a␣␣b"]').click()
+    assert "liferaft actors delete Mailer 'a  b'" in page.get_by_role("dialog").inner_text()
+    confirm(page)
+    assert {"a  b"} == shown.keys() - set(mailers.keys())
+
+
+def test_each_dead_letter_of_a_queue_can_be_read_retried_and_dropped(
+    page: Page, url: str, address: str
+) -> None:
+    with Jobs("mail", cluster=address) as jobs:
+        ids = []
+        for number in range(53):
+            ids.append(jobs.put(f"{LONG} {number}", attempts=1, priority=-(number // 10)))
+            with suppress(OSError), jobs.take():
+                raise OSError(f"{LONG} of the error")
+        show(page, url, "Queues")
+        page.get_by_label("Table: Job queues").get_by_role("link").click()
+        rows = page.get_by_label("Table: Dead letters").locator("tbody tr")
+        expect(rows).to_have_count(50)
+        button(page, "Next").click()
+        expect(rows.get_by_role("rowheader")).to_have_text(list(map(str, ids[50:])))
+
+        for _ in range(2):
+            rows.last.get_by_role("button", name="Show all").first.click()
+        expect(rows.last).to_contain_text("the end 52")
+        expect(rows.last).to_contain_text("the end of the error")
+        expect(rows.first).not_to_contain_text("the end 5")
+        check_view(page, in_all_forms=True)
+
+        button(page, f"Retry dead letter {ids[50]} of mail").click()
+        expect(page.get_by_role("dialog")).to_contain_text(f"liferaft queue retry mail {ids[50]}")
+        confirm(page)
+        button(page, f"Drop dead letter {ids[51]} of mail").click()
+        confirm(page)
+        assert [ids[50]] == [each.id for each in jobs.jobs("ready")]
+        assert [*ids[:50], ids[52]] == [each.id for each in jobs.dead_letters()]
+
+        button(page, f"Retry dead letter {ids[52]} of mail").click()
+        jobs.drop_dead(ids[52])
+        expect_refusal(page, "there is no such dead letter")
+        button(page, "Drop all dead letters of mail").click()
+        confirm(page)
+        assert [] == list(jobs.dead_letters())
+
+
+def test_each_dead_letter_and_each_whole_text_of_actors_can_be_read(
+    page: Page, url: str, mailers: liferaft.Actors[Mailer]
+) -> None:
+    mailers["ann"].keep(LONG * 10 + "!")
+    for number in range(51):
+        liferaft.send(mailers["ann"].fail, f"{LONG} {number}")
+    assert wait_until(lambda: len(list(mailers.dead_letters())) == 51)
+    show(page, url, "Actors")
+    rows = page.get_by_label("Table: Dead letters").locator("tbody tr")
+
+    expect(rows).to_have_count(50)
+    button(page, "Next").click()
+    expect(rows).to_have_count(1)
+    rows.get_by_role("button", name="Show all").click()
+    expect(rows).to_contain_text("the end 50")
+
+    button(page, "ann").click()
+    attributes = page.get_by_label("Table of the attributes")
+    attributes.get_by_role("button", name="Show all 3,073 characters").click()
+    expect(attributes).to_contain_text("the end!")
+
+
+@pytest.fixture(scope="module")
+def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Provisioned]:
+    with ExitStack() as stack:
+        cluster = Provisioned(tmp_path_factory.mktemp("secure"), stack, ("n1",))
+        cluster.start_all()
+        with Store(cluster.client()) as store:
+            store.put("color", "blue")
+        yield cluster
+
+
+def test_the_page_works_over_https(page: Page, secure: Provisioned) -> None:
+    folder = Path(secure.config("n1")).parent
+    options = ["--config", secure.config("admin"), "--allow-changes", "--show-data"]
+    options += [f"--certificate={folder / 'n1.crt'}", f"--key={folder / 'n1.key'}"]
+    with running(*LIFERAFT, "dashboard", "--listen=127.0.0.1:0", "--json", *options) as dashboard:
+        page.goto(json.loads(line_of(dashboard))["url"])
+
+        assert page.url.startswith("https://")
+        button(page, "Take a snapshot").click()
+        confirm(page)
+        expect(page.get_by_role("row", name="Last snapshot")).to_contain_text(re.compile(r"at \d"))
+        page.get_by_role("link", name="Keys", exact=True).click()
+        expect(page.get_by_role("row", name="color")).to_contain_text("blue")
+
+
+def test_without_the_role_admin_the_page_shows_what_it_may_and_names_the_missing_role(
+    page: Page, secure: Provisioned
+) -> None:
+    options = ["--config", secure.config("client"), "--allow-changes", "--show-data"]
+    with running(*LIFERAFT, "dashboard", "--listen=127.0.0.1:0", "--json", *options) as dashboard:
+        page.goto(json.loads(line_of(dashboard))["url"])
+
+        expect(page.get_by_role("region", name="Health")).to_have_class("health good")
+        button(page, "Take a snapshot").click()
+        expect_refusal(page, "admin")
+        page.get_by_role("link", name="Objects", exact=True).click()
+        expect(page.locator(".tree").get_by_role("alert")).to_contain_text("admin")
+        for view, text in (("Keys", "blue"), ("Locks", "No lock"), ("Actors", "no actors")):
+            page.get_by_role("link", name=view, exact=True).click()
+            expect(page.get_by_role("main")).to_contain_text(text)
+            expect(page.get_by_role("alert")).to_have_count(0)
