@@ -27,6 +27,7 @@ from liferaft.rpc.runtime.threads import to_thread
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.backup_file import INCOMPLETE_SUFFIX, PROGRESS_INTERVAL
 from liferaft.system.operating_system import check_plain_file, create_private
+from liferaft.system.user_paths import user_path
 
 StubT = TypeVar("StubT")
 ResultT = TypeVar("ResultT")
@@ -134,7 +135,7 @@ class AsyncAdmin:
         If no reachable node has some large values, the backup is saved as `FILE.incomplete`, and
         the call raises `DamagedSnapshot`.
         """
-        path = Path(file)
+        path = Path(user_path(file))
         for suffix in ("", ".new", INCOMPLETE_SUFFIX):
             check_plain_file(Path(f"{path}{suffix}"))
         disk = _ClientDisk()

@@ -23,7 +23,7 @@ from liferaft.errors import (
     NoSuchObject,
     Unauthenticated,
 )
-from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.context.deadline import checked_seconds, deadline
 from liferaft.rpc.runtime.bridge import BackgroundLoop
 from liferaft.rpc.transport.address import parse_addresses
 
@@ -105,6 +105,7 @@ class AsyncMonitor:
 
         The result has only the events that no earlier result had. Raises as `liferaft.status` does.
         """
+        checked_seconds("timeout", timeout)
         answers: dict[str, NodeStatus | LiferaftError] = {}
         reports: dict[str, NodeStatus] = {}
         # A second round asks the members that the first one has named.

@@ -71,7 +71,7 @@ class Leak(msgspec.Struct, frozen=True, kw_only=True):
                 raise ConfigurationError(f"{name} is {value}: it must be a probability from 0 to 1")
         for name in ("delay_min", "delay_max", "bytes_per_second"):
             value = getattr(self, name)
-            if not 0 <= value < math.inf:
+            if not (isinstance(value, int | float) and 0 <= value < math.inf):
                 raise ConfigurationError(f"{name} is {value}: it must be a number of at least 0")
         if self.delay_min > self.delay_max:
             raise ConfigurationError(

@@ -40,7 +40,7 @@ class SystemNetwork:
                 " for a server. For a client, write tls=liferaft.Tls(), and add authority=..."
                 " unless the system trusts the server's certificate"
             )
-        if not 0 < frame_timeout < float("inf"):
+        if not (isinstance(frame_timeout, int | float) and 0 < frame_timeout < float("inf")):  # type: ignore[redundant-expr]
             raise ConfigurationError(
                 f"frame_timeout is {frame_timeout}: it must be a number of seconds above 0"
             )
