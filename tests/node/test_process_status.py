@@ -121,7 +121,7 @@ def test_the_status_reports_the_certificate_in_use_and_files_that_cannot_be_load
         # The node has measured its files at least once with the new certificate by then.
         found = cluster.wait_for(lambda s: all("tokens.json" not in e.cause for e in s.problems))
         assert ["certificate_ending", "reload_failed"] == [each.kind for each in found.problems]
-        assert "key values mismatch" in found.problems[1].cause
+        assert "n1.key: it does not match the first" in found.problems[1].cause
 
         (folder / "n1.key").write_bytes(lasting["n1.key"])
         cluster.wait_healthy()
