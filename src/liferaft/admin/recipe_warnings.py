@@ -210,9 +210,9 @@ def _failing_calls(stats: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem
             facts={"class": stats.name, "count": count, "calls": calls},
             text=f"calls of {stats.name} are failing: {count} of the last {calls}",
             action=(
-                "read the error (--json adds its traceback), and correct its cause or undo the last"
-                " deployment. If callers expect the exception, declare it with @liferaft.raises."
-                " The warning can stay for a minute after the last failure"
+                "read the error (the workers' logs have its traceback), and correct its cause or"
+                " undo the last deployment. If callers expect the exception, declare it with"
+                " @liferaft.raises. The warning can stay for a minute after the last failure"
             ),
             command=_command("status", stats.name),
             section="calls-of-actors-fail",

@@ -40,6 +40,7 @@ from liferaft.replicated.object_api import (
     now,
     query,
     random,
+    shown_traceback,
 )
 from liferaft.rpc.schema.interface import raises, role
 
@@ -417,7 +418,7 @@ class JobQueue:
     def job(self, queue: str, job_id: int) -> Job | None:
         """Return a job in any state, or None if the queue does not have it."""
         job = table.find(self._jobs, job_id)
-        return job if job is not None and job.queue == queue else None
+        return _shown(job) if job is not None and job.queue == queue else None
 
     @query
     def jobs(self, queue: str, state: State, last: tuple[int, int] | None = None) -> list[Job]:
@@ -428,7 +429,7 @@ class JobQueue:
         # Jobs leave between two pages, so a page starts after a key and not at a position.
         start = (queue, state) if last is None else (queue, state, -last[0], last[1] + 1)
         places = islice(table.rows(self._places, start, (queue, state + "\0")), JOBS_PER_PAGE)
-        return [job for place in places if (job := table.find(self._jobs, place.id))]
+        return [_shown(job) for place in places if (job := table.find(self._jobs, place.id))]
 
     @query
     def counts(self, queue: str) -> Counts:
@@ -686,6 +687,10 @@ def _queues_in(rows: table.Table[_RowT], name: str = "") -> Iterator[str]:
     while first := next(table.rows(rows, (name + "\0",)), None):
         name = first.queue
         yield name
+
+
+def _shown(job: Job) -> Job:
+    return replace(job, traceback=shown_traceback(job.traceback)) if job.traceback else job
 
 
 def job_bytes(job: Job) -> int:

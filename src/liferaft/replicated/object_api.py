@@ -91,6 +91,8 @@ class QueryContext:
         """See `CommandContext.rules`."""
         self.leader_part: object = None
         """That of the running object; see `serving.leader_part`."""
+        self.shows_tracebacks: Callable[[], bool] = lambda: True
+        """Returns whether the result of the running query may contain a stored traceback."""
 
 
 class CommandContext:
@@ -232,6 +234,19 @@ def has_strict_rules() -> bool:
     """Return False while the running method has the rules of 0.1.0; see `liferaft.levels`."""
     context = running.context
     return context is None or context.rules >= STRICT_LEVEL
+
+
+def shows_tracebacks() -> bool:
+    """Return whether the client of the running query may read stored tracebacks."""
+    context = running.context
+    return not isinstance(context, QueryContext) or context.shows_tracebacks()
+
+
+def shown_traceback(traceback: str) -> str:
+    """Return a stored traceback, or a note if the client of the running query may not read it."""
+    if traceback and not shows_tracebacks():
+        return "Only a client with the role admin gets the traceback, and not by a watch.\n"
+    return traceback
 
 
 def after(seconds: float, method: Callable[[*ArgumentsT], object], *arguments: *ArgumentsT) -> None:

@@ -14,6 +14,7 @@ changes only its own data and the totals in `usage`, and calls only parts below 
     deletions       deletes actors and classes at the request of a client or an operator
     known_classes   the modules, initial values and limits of each class; refuses a namesake
     overview        computes the status and the metrics, and lists keys
+    details         removes the traceback from an answer for a client that may not read it
     direct          reads the store for queries that bypass the log, and counts them in the status
     admission       accepts or refuses the requests of clients
     idempotency     the keys of `send_once`
