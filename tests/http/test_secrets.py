@@ -17,6 +17,7 @@ from typing_extensions import TypedDict
 import liferaft
 from liferaft.actors.classes import ActorClass
 from liferaft.http import Gateway
+from liferaft.http.problems import problem_of
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.server.directory import read_description
 from liferaft.serialization.custom import CODECS, CustomCodec
@@ -212,6 +213,16 @@ async def test_the_document_has_excluded_fields_only_in_requests(web: httpx.Asyn
     assert "PRIVATE" not in json.dumps(document)
     response = document["paths"]["/Accounts/vault"]["post"]["responses"]["200"]
     jsonschema.validate(vault, document | response["content"]["application/json"]["schema"])
+
+
+def test_an_attribute_that_should_be_a_secret_is_not_shown_as_it_is() -> None:
+    error = Taken()
+    vars(error).update(token="PRIVATE", untyped=[ANN])  # noqa: S106
+
+    details = problem_of(error, Interface.of(Accounts).methods["take"])
+
+    fields = {"owner": None, "untyped": [{"name": "ann"}], "unset": None}
+    assert fields == json.loads(msgspec.json.encode(details.fields))
 
 
 @pytest.mark.parametrize("mode", [Mode.JSON, Mode.STORED_JSON])
