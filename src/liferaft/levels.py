@@ -16,5 +16,9 @@ FIRST_LEVEL: Final = 1
 STRICT_LEVEL: Final = 2
 """From these rules on, `object_api.has_strict_rules` is true."""
 
-LEVEL: Final = STRICT_LEVEL
+EXACT_REMOVAL_LEVEL: Final = 3
+"""From these rules on, `Coordination` can revoke a single grant, and deleting an actor also erases
+its failed call from the status."""
+
+LEVEL: Final = EXACT_REMOVAL_LEVEL
 """The level of this program. Raise it if older programs would misunderstand a new feature."""

@@ -4,6 +4,7 @@ import pytest
 
 import liferaft
 from liferaft.errors import BadInput, LimitReached
+from liferaft.levels import LEVEL, STRICT_LEVEL
 from liferaft.recipes import Fence, LockLost, NotGranted, StaleToken
 from liferaft.recipes.coordination import NAMES_PER_PAGE, SESSION_CLAIMS_MAX, Coordination, Kind
 from liferaft.testing.clock import ManualClock
@@ -133,6 +134,13 @@ def test_a_forced_release_takes_effect_only_after_the_holder_must_know(lab: Lab)
     lab.clock.advance(1)
 
     assert ([], "b") == (lab.stub.renew(lab.sessions["a"]), lab.holders)
+
+
+@pytest.mark.parametrize(("rules", "is_offered"), [(STRICT_LEVEL, False), (LEVEL, True)])
+def test_a_release_of_some_grants_is_offered_only_if_all_nodes_know_it(lab, rules, is_offered):
+    lab.clock._queries.rules = rules
+
+    assert is_offered == lab.stub.revokes_grants()
 
 
 def test_a_forced_release_of_some_grants_leaves_the_other_holders(lab: Lab) -> None:

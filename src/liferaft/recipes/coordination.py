@@ -22,6 +22,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded
+from liferaft.levels import EXACT_REMOVAL_LEVEL
 from liferaft.recipes import table
 from liferaft.recipes.errors import (
     LockLost,
@@ -40,7 +41,7 @@ from liferaft.replicated.object_api import (
     changed,
     depends_on,
     generation,
-    has_strict_rules,
+    has_rules_of,
     query,
 )
 from liferaft.rpc.schema.interface import raises, role
@@ -228,8 +229,8 @@ class Coordination:
 
     @query
     def revokes_grants(self) -> bool:
-        """Return whether a client may call `revoke_grants`, which would stop a node of 0.1.0."""
-        return has_strict_rules()
+        """Return whether a client may call `revoke_grants`, which would stop an older node."""
+        return has_rules_of(EXACT_REMOVAL_LEVEL)
 
     def revoke_grants(self, name: str, tokens: set[int]) -> list[Claim]:
         """Do the same as `revoke`, but only for the holders that have one of these tokens."""

@@ -232,8 +232,13 @@ def generation() -> int:
 
 def has_strict_rules() -> bool:
     """Return False while the running method has the rules of 0.1.0; see `liferaft.levels`."""
+    return has_rules_of(STRICT_LEVEL)
+
+
+def has_rules_of(level: int) -> bool:
+    """Return whether the running method has the rules of this level, or of a later one."""
     context = running.context
-    return context is None or context.rules >= STRICT_LEVEL
+    return context is None or context.rules >= level
 
 
 def shows_tracebacks() -> bool:

@@ -3,6 +3,7 @@
 import pytest
 
 from liferaft.actors.mail import Declined, Failed, MailEffects
+from liferaft.levels import STRICT_LEVEL
 from tests.actors.store_bench import Bench, Hand, mail, report
 
 
@@ -62,3 +63,42 @@ def test_tracebacks_are_hidden_from_a_client_that_may_not_read_them() -> None:
 
     assert "role admin" in last_failure(bench)[2]
     assert "role admin" in bench.store.dead_letters("A")[0].traceback
+
+
+@pytest.mark.parametrize("deletes_itself", [False, True])
+def test_a_new_actor_with_the_same_key_does_not_bring_the_failure_back(deletes_itself):
+    bench, worker = with_failed_call()
+    if deletes_itself:
+        worker.run("alice", state=None, effects=MailEffects(is_deleted=True))
+    else:
+        bench.store.delete("A/alice")
+
+    worker.run("alice")
+
+    assert ("", "KeyError", "") == last_failure(bench)
+
+
+def test_the_failure_of_a_first_call_is_shown_until_its_key_is_deleted():
+    bench = Bench()
+    worker = Hand(bench)
+    bench.submit(mail("alice"))
+    worker.commit(report(worker.turn(), Failed, error="KeyError: 'card'", traceback="line 7"))
+    bench.store.delete("A/bob")
+    assert ("alice", "KeyError: 'card'", "line 7") == last_failure(bench)
+
+    bench.store.delete("A/alice")
+
+    assert ("", "KeyError", "") == last_failure(bench)
+
+
+def test_older_rules_keep_the_failure_of_a_deleted_actor_but_do_not_show_it():
+    bench = Bench()
+    bench.clock._commands.rules = STRICT_LEVEL
+    worker = Hand(bench)
+    bench.submit(mail("alice"))
+    worker.commit(report(worker.turn(), Failed, error="KeyError: 'card'", traceback="line 7"))
+
+    bench.store.delete("A/alice")
+
+    assert "alice" == bench.instance._direct_reader().usage.classes["A"].recent.last_failure.key
+    assert ("", "KeyError", "") == last_failure(bench)

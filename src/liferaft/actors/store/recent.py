@@ -8,8 +8,11 @@ from operator import attrgetter, itemgetter
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from liferaft.actors.status import FailedCall
+from liferaft.levels import EXACT_REMOVAL_LEVEL
+from liferaft.replicated.object_api import has_rules_of
 
 RECENT_CALLS_MAX: Final = 50
 """The number of outcomes that are kept. It is small, so that the status of a busy class changes
@@ -27,6 +30,8 @@ class RecentCalls(Struct, gc=False):
 
     outcomes: list[tuple[float, bool]] = []
     last_failure: FailedCall | None = None
+    is_failure_current: bool = False
+    """Whether a deletion of its actor would have erased `last_failure`. Older rules kept it."""
 
     def note(self, time_wall: float, failure: FailedCall | None = None) -> None:
         """Add a call that has ended."""
@@ -34,6 +39,12 @@ class RecentCalls(Struct, gc=False):
         del self.outcomes[:-RECENT_CALLS_MAX]
         if failure is not None:
             self.last_failure = failure
+
+    def forget(self, key: str) -> None:
+        """Erase the details of the last failure, if it belongs to this deleted actor."""
+        failure = self.last_failure
+        if failure is not None and failure.key == key and has_rules_of(EXACT_REMOVAL_LEVEL):
+            self.last_failure = anonymous(failure)
 
     def joined(self, other: "RecentCalls") -> "RecentCalls":
         """Return the merge of two records, such as those of logged calls and of direct queries."""
@@ -53,3 +64,10 @@ class RecentCalls(Struct, gc=False):
             if abs(now_wall - time_wall) < RECENT_SECONDS
         ]
         return len(recent), sum(recent)
+
+
+def anonymous(failure: FailedCall) -> FailedCall:
+    """Return a failure without its key and its texts, except for the class of its exception."""
+    # Other errors begin with a sentence or with the key.
+    kind = failure.error.partition(":")[0]
+    return replace(failure, key="", error=kind if kind.isidentifier() else "", traceback="")
