@@ -201,6 +201,15 @@ async def test_a_request_may_have_secrets_and_its_refusal_quotes_none(
     assert "PRIVATE" not in refused.text
 
 
+async def test_a_mask_that_comes_back_does_not_replace_a_secret(web):
+    masked = await web.post("/Accounts/check", json={"login": {"password": MASK, "code": 1}})
+    plain = await web.post("/Accounts/rename", json={"user": {"name": MASK}})
+
+    assert 422 == masked.status_code
+    assert "in place of a secret" in masked.text
+    assert {"name": MASK} == plain.json()
+
+
 @pytest.mark.slow
 async def test_the_document_has_excluded_fields_only_in_requests(web: httpx.AsyncClient) -> None:
     document = (await web.get("/openapi.json")).json()

@@ -17,6 +17,9 @@ from liferaft.serialization.generics import without_aliases
 from liferaft.serialization.records.classes import is_record
 from liferaft.serialization.records.layout import Field
 
+MASK: Final = "**********"
+"""What a response shows in place of a secret."""
+
 _WRAPPERS: Final = (
     *(typing.Annotated, typing.Union, types.UnionType),
     *(Final, typing.Required, typing.NotRequired, typing_extensions.ReadOnly),

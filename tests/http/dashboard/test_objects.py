@@ -32,14 +32,14 @@ async def test_readers_follow_the_leader(monkeypatch: pytest.MonkeyPatch) -> Non
     close.assert_awaited_once_with("127.0.0.1:1,127.0.0.1:2")
 
 
-def test_no_release_enters_the_log_while_a_node_of_the_first_release_may_read_it() -> None:
+def test_no_release_enters_the_log_while_an_older_node_may_read_it() -> None:
     async def release() -> list[int]:
         stub = await cluster.client().aconnect(Coordination, "Coordination")
         session = await liferaft.acall(stub.open, "ann", 600)
         token = await liferaft.acall(stub.claim, session, 1, "deploy")
         objects = Objects(cluster.client(), History(), shows_data=False)
         with (
-            patch("liferaft.recipes.coordination.has_strict_rules", return_value=False),
+            patch("liferaft.recipes.coordination.has_rules_of", return_value=False),
             pytest.raises(Refused, match="nothing was released"),
         ):
             await objects.release("deploy", {token})

@@ -142,7 +142,7 @@ def test_a_call_fails_as_it_does_on_the_main_connection(
 def test_an_undeclared_exception_is_logged_once_and_has_its_traceback(
     scene: Scene, caplog: pytest.LogCaptureFixture
 ) -> None:
-    scene.start()
+    scene.start(tokens=None)
     with pytest.raises(ZeroDivisionError) as caught:
         scene.call_on_line("fail", False)
 

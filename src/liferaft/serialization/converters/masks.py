@@ -5,6 +5,7 @@ from collections import abc, deque
 from typing import Any
 
 from liferaft.serialization.converters.base import Converter
+from liferaft.serialization.hiding import MASK
 from liferaft.serialization.modes import Mode
 
 
@@ -54,4 +55,4 @@ def _masked(value: Any, levels: int) -> Any:
 
 
 def _asterisks(secret: object) -> str:
-    return "**********" if secret else ""
+    return MASK if secret else ""
