@@ -17,10 +17,11 @@ from typing_extensions import TypedDict
 import liferaft
 from liferaft.actors.classes import ActorClass
 from liferaft.http import Gateway
-from liferaft.http.problems import problem_of
+from liferaft.http.problems import problem, problem_of
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.server.directory import read_description
 from liferaft.serialization.custom import CODECS, CustomCodec
+from liferaft.serialization.hiding import Hidden, mask_of
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.values import JsonCodec
 from liferaft.testing import SimulatedCluster
@@ -260,3 +261,23 @@ async def test_the_result_of_a_described_actor_is_hidden(cluster: SimulatedClust
 
 def test_an_actor_class_with_secrets_keeps_the_fingerprint_of_the_first_release() -> None:
     assert "82419ff2d0fe" == ActorClass(Member()).registration.code.fingerprint
+
+
+def test_a_text_that_looks_like_many_quotes_takes_linear_time():
+    # With quadratic time, this would take a quarter of an hour.
+    text = ", input_value=" * 70_000
+
+    assert text == problem(422, text).detail
+
+
+def test_secret_keys_are_masked_with_their_whole_dict():
+    assert Hidden(levels=0) == mask_of(dict[SecretStr, int])
+    assert Hidden(levels=1) == mask_of(dict[str, SecretStr])
+
+
+def test_an_input_that_looks_like_the_end_of_the_quote_is_removed_whole():
+    with pytest.raises(pydantic.ValidationError) as raised:
+        Login.model_validate({"a": ", input_type=a]", "password": "PRIVATE"})
+
+    assert "PRIVATE" in str(raised.value)
+    assert "PRIVATE" not in problem(409, str(raised.value)).detail
