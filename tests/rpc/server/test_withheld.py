@@ -45,12 +45,17 @@ class Shop:
         yield 1
         raise refusal()
 
+    @liferaft.raises(Broken)
+    def passed_on(self) -> None:
+        nested = liferaft.RemoteError("ConnectionError", "reset", "the secret cause")
+        raise Broken(*nested.args)
+
     @liferaft.raises(KeyError)
     def missing(self) -> None:
         raise KeyError("tea")
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def shops():
     tokens = Tokens({token: [role] for role, token in TOKENS.items()})
     with liferaft.serve(Shop(), "127.0.0.1:0", tokens=tokens) as server:
@@ -97,6 +102,10 @@ def test_admins_and_nodes_get_the_details(shops, role, method):
     assert __file__ in error.remote_traceback
 
 
+def test_the_args_of_a_nested_error_have_no_traceback(shops):
+    assert ("ConnectionError", "reset") == raised_by(shops["reader"].passed_on).args
+
+
 def test_the_exception_of_the_application_keeps_its_attributes(shops):
     error = raised_by(shops["reader"].undeclared)
 
@@ -104,11 +113,14 @@ def test_the_exception_of_the_application_keeps_its_attributes(shops):
     assert "tea" == error.item
 
 
-def test_a_declared_exception_without_a_cause_does_not_fill_the_log(shops, caplog):
+@pytest.mark.parametrize(
+    ("method", "level"), [("missing", logging.INFO), ("declared", logging.WARNING)]
+)
+def test_a_declared_exception_does_not_fill_the_log(shops, method, level, caplog):
     caplog.set_level(logging.INFO, "liferaft.rpc")
     for _ in range(3):
-        raised_by(shops["reader"].missing)
+        raised_by(getattr(shops["reader"], method))
 
-    (record,) = (each for each in caplog.records if "KeyError" in each.getMessage())
-    assert logging.INFO == record.levelno
+    (record,) = (each for each in caplog.records if "declared exception" in each.getMessage())
+    assert level == record.levelno
     assert __file__ in record.getMessage()
