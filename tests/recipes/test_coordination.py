@@ -3,7 +3,7 @@
 import pytest
 
 import liferaft
-from liferaft.errors import BadInput, LimitReached
+from liferaft.errors import BadInput, LimitReached, Refused
 from liferaft.levels import LEVEL, STRICT_LEVEL
 from liferaft.recipes import Fence, LockLost, NotGranted, StaleToken
 from liferaft.recipes.coordination import NAMES_PER_PAGE, SESSION_CLAIMS_MAX, Coordination, Kind
@@ -141,6 +141,16 @@ def test_a_release_of_some_grants_is_offered_only_if_all_nodes_know_it(lab, rule
     lab.clock._queries.rules = rules
 
     assert is_offered == lab.stub.revokes_grants()
+
+
+def test_a_release_of_some_grants_changes_nothing_beside_older_nodes(lab):
+    token = lab.claim("a")
+    lab.clock._commands.rules = STRICT_LEVEL
+
+    with pytest.raises(Refused, match="nothing was released"):
+        lab.stub.revoke_grants("name", {token})
+
+    assert [] == lab.stub.renew(lab.sessions["a"])
 
 
 def test_a_forced_release_of_some_grants_leaves_the_other_holders(lab: Lab) -> None:

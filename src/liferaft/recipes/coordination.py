@@ -21,7 +21,7 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded
+from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded, Refused
 from liferaft.levels import EXACT_REMOVAL_LEVEL
 from liferaft.recipes import table
 from liferaft.recipes.errors import (
@@ -225,18 +225,22 @@ class Coordination:
         does not, a timer removes the claim when the holder's last renewal before this call has run
         out. So even a forced release never makes two holders.
         """
-        return self.revoke_grants(name, {each.token for each in self.holders(name)})
+        return self._revoke(self.holders(name))
 
     @query
     def revokes_grants(self) -> bool:
-        """Return whether a client may call `revoke_grants`, which would stop an older node."""
+        """Return whether a client may call `revoke_grants`, which older nodes do not know."""
         return has_rules_of(EXACT_REMOVAL_LEVEL)
 
     def revoke_grants(self, name: str, tokens: set[int]) -> list[Claim]:
         """Do the same as `revoke`, but only for the holders that have one of these tokens."""
-        holders = [
-            each for each in self.holders(name) if each.kind != "server" and each.token in tokens
-        ]
+        if not has_rules_of(EXACT_REMOVAL_LEVEL):
+            # An older node changes nothing for an unknown command, so the replicas would differ.
+            raise Refused("nothing was released: upgrade liferaft on all nodes first")
+        return self._revoke([each for each in self.holders(name) if each.token in tokens])
+
+    def _revoke(self, claims: list[Claim]) -> list[Claim]:
+        holders = [each for each in claims if each.kind != "server"]
         for claim in holders:
             owner = self._sessions[claim.session]
             if claim.number not in owner.revoked:

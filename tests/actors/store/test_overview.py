@@ -2,7 +2,8 @@
 
 import pytest
 
-from liferaft.actors.mail import Declined, Failed, MailEffects
+from liferaft.actors.mail import Declined, Failed, MailEffects, Raised, Response
+from liferaft.actors.store.details import without_traceback
 from liferaft.levels import STRICT_LEVEL
 from tests.actors.store_bench import Bench, Hand, mail, report
 
@@ -102,3 +103,9 @@ def test_older_rules_keep_the_failure_of_a_deleted_actor_but_do_not_show_it():
 
     assert "alice" == bench.instance._direct_reader().usage.classes["A"].recent.last_failure.key
     assert ("", "KeyError", "") == last_failure(bench)
+
+
+def test_an_invalid_answer_of_a_worker_does_not_fail_the_other_answers():
+    response = Response(1, Raised(b"\xc1"))
+
+    assert response is without_traceback(response)

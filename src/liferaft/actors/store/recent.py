@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from liferaft.actors.status import FailedCall
 from liferaft.levels import EXACT_REMOVAL_LEVEL
-from liferaft.replicated.object_api import has_rules_of
+from liferaft.replicated.object_api import has_rules_of, now
 
 RECENT_CALLS_MAX: Final = 50
 """The number of outcomes that are kept. It is small, so that the status of a busy class changes
@@ -32,6 +32,8 @@ class RecentCalls(Struct, gc=False):
     last_failure: FailedCall | None = None
     is_failure_current: bool = False
     """Whether a deletion of its actor would have erased `last_failure`. Older rules kept it."""
+    deleted_wall: float | None = None
+    """When an actor of the class was last deleted. An earlier failure may belong to that actor."""
 
     def note(self, time_wall: float, failure: FailedCall | None = None) -> None:
         """Add a call that has ended."""
@@ -42,9 +44,11 @@ class RecentCalls(Struct, gc=False):
 
     def forget(self, key: str) -> None:
         """Erase the details of the last failure, if it belongs to this deleted actor."""
-        failure = self.last_failure
-        if failure is not None and failure.key == key and has_rules_of(EXACT_REMOVAL_LEVEL):
-            self.last_failure = anonymous(failure)
+        if not has_rules_of(EXACT_REMOVAL_LEVEL):
+            return
+        self.deleted_wall = now()
+        if self.last_failure is not None and self.last_failure.key == key:
+            self.last_failure = anonymous(self.last_failure)
 
     def joined(self, other: "RecentCalls") -> "RecentCalls":
         """Return the merge of two records, such as those of logged calls and of direct queries."""
