@@ -7,7 +7,13 @@ import pytest
 
 import liferaft
 from liferaft.errors import ConfigurationError, Unauthenticated
-from liferaft.rpc.server.access import Tokens, add_token, read_token, reload_failure
+from liferaft.rpc.server.access import (
+    Tokens,
+    accepted_tokens,
+    add_token,
+    read_token,
+    reload_failure,
+)
 from tools.memory_network import MemoryNetwork
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
@@ -146,3 +152,13 @@ def test_both_files_may_be_in_the_home_folder(path, monkeypatch):
     path.with_name("web.token").write_text(add_token(path, "web", ["reader"]))
 
     assert {"reader"} == Tokens.from_file("~/tokens.json").roles_of(read_token("~/web.token"))
+
+
+def test_an_invalid_file_that_ends_no_token_does_not_check_all_clients_again(path):
+    add_token(path, "web", [])
+    tokens = Tokens.from_file(path)
+    before = accepted_tokens(tokens)
+
+    path.write_text(f"{path.read_text()},")
+
+    assert before is accepted_tokens(tokens)
