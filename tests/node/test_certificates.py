@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
+from liferaft.errors import ConfigurationError
 from liferaft.node import certificates
 
 
@@ -35,3 +36,10 @@ def test_a_new_authority_does_not_hide_the_end_of_the_one_that_issued_a_certific
     assert 2 == days_left()
     certificates.renew_certificate(tmp_path, "n1", days=100, hosts=[])
     assert 100 == days_left()
+
+
+def test_an_authority_has_no_name_by_which_it_could_be_revoked(tmp_path):
+    authority = certificates.make_authority(tmp_path, name="test")
+
+    with pytest.raises(ConfigurationError, match=r"nothing was revoked.*of an authority"):
+        certificates.unique_name(authority)
