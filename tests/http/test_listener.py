@@ -91,7 +91,8 @@ class Site:
         await send({"type": "http.response.start", "status": 200})
         if scope["path"] == "/large":
             await send({"type": "http.response.body", "body": bytes(1 << 24), "more_body": True})
-        await send({"type": "http.response.body"})
+        last = bytes(1 << 24) if scope["path"] == "/whole" else b""
+        await send({"type": "http.response.body", "body": last})
 
     async def connect(self, sent: bytes = b"") -> Peer:
         self.peers.append(peer := Peer(self.address))
@@ -203,6 +204,18 @@ async def test_a_handshake_that_stalls_is_ended(
     await site.advance(REQUEST_TIMEOUT)
 
     assert "closed" == peer.state()
+
+
+async def test_a_slow_reader_gets_the_whole_last_response_of_a_connection(site):
+    site.listen()
+    peer = await site.connect(b"GET /whole HTTP/1.0\r\n\r\n")
+    await site.advance(2 * REQUEST_TIMEOUT)
+
+    size_bytes = 0
+    while data := await asyncio.get_running_loop().sock_recv(peer.socket, 1 << 20):
+        size_bytes += len(data)
+
+    assert size_bytes > 1 << 24
 
 
 async def test_a_long_call_has_no_time_limit(site: Site) -> None:

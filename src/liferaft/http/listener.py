@@ -263,6 +263,8 @@ class _Connection(asyncio.Protocol):
             http.flow.resume_reading()
         # Between two requests uvicorn's own timer runs, but the first byte stops that one.
         is_timed = not http.is_working and http.timeout_keep_alive_task is None
+        # A closing connection expects no request, and may still send the end of its response.
+        is_timed = is_timed and not self._transport.is_closing()
         if not is_timed or self._body_bytes >= PROGRESS_BYTES:
             self._stop_clock()
         if is_timed:
