@@ -9,6 +9,7 @@ import httpx
 import jsonschema
 import msgspec
 import pydantic
+import pydantic_core
 import pytest
 from openapi_spec_validator import validate
 from pydantic import Field, Secret, SecretBytes, SecretStr
@@ -281,3 +282,17 @@ def test_an_input_that_looks_like_the_end_of_the_quote_is_removed_whole():
 
     assert "PRIVATE" in str(raised.value)
     assert "PRIVATE" not in problem(409, str(raised.value)).detail
+
+
+def test_each_of_several_short_errors_stays_without_its_longest_quote():
+    short = pydantic_core.PydanticCustomError("x", "no")
+    lines = [
+        {"type": short, "loc": (name,), "input": text}
+        for name, text in (("a", ""), ("b", ""), ("c", "PRIVATE" * 99))
+    ]
+    error = pydantic.ValidationError.from_exception_data("Form", lines)
+
+    detail = problem(422, str(error)).detail
+
+    assert 3 == detail.count("[type=x")
+    assert "PRIVATE" not in detail

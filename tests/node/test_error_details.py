@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import traceback
 
 import pytest
@@ -11,6 +12,7 @@ from liferaft.actors.store import ActorStore
 from liferaft.client.node_settings import NodeSettings
 from liferaft.node.local_cluster import free_addresses
 from liferaft.node.runner import serve_node
+from liferaft.rpc.server import withheld
 from liferaft.rpc.server.access import add_token
 
 pytestmark = pytest.mark.slow
@@ -46,7 +48,8 @@ async def printed_errors(client):
     return texts
 
 
-async def test_replicated_objects_and_actors_follow_the_rule(tmp_path, caplog):
+async def test_replicated_objects_and_actors_follow_the_rule(tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr(withheld, "INTERVAL", math.inf)
     caplog.set_level(logging.INFO, "liferaft")
     (address,) = free_addresses(1)
     tokens = tmp_path / "tokens.json"
@@ -70,7 +73,6 @@ async def test_replicated_objects_and_actors_follow_the_rule(tmp_path, caplog):
     working = asyncio.ensure_future(worker.arun())
     try:
         hidden = await printed_errors(client)
-        logged = caplog.text
         shown = await printed_errors(admin)
     finally:
         worker.stop()
@@ -81,5 +83,5 @@ async def test_replicated_objects_and_actors_follow_the_rule(tmp_path, caplog):
     assert [False] * 5 == ["secret" in each for each in hidden]
     assert [True] * 5 == ["in the log of the server or worker" in each for each in hidden]
     assert [True] * 5 == ["OSError: the secret cause" in each for each in shown]
-    assert "refuse raised the declared exception ValueError" in logged
-    assert "refuse raised a declared exception" in logged
+    assert "refuse raised the declared exception ValueError" in caplog.text
+    assert 1 == caplog.text.count("refuse raised a declared exception")

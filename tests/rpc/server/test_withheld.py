@@ -3,10 +3,12 @@
 import logging
 import traceback
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
 import liferaft
+from liferaft.rpc.server import withheld
 from liferaft.rpc.server.access import Tokens
 
 TOKENS = {role: role * 20 for role in ("reader", "admin", "peer")}
@@ -124,3 +126,16 @@ def test_a_declared_exception_does_not_fill_the_log(shops, method, level, caplog
     (record,) = (each for each in caplog.records if "declared exception" in each.getMessage())
     assert level == record.levelno
     assert __file__ in record.getMessage()
+
+
+def test_each_kind_is_logged_again_after_the_interval(monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr(withheld, "time", clock)
+    log = withheld.WithheldLog()
+    assert log.is_due("buy", "KeyError")
+    assert log.is_due("buy", "OSError")
+    assert not log.is_due("buy", "KeyError")
+
+    clock.monotonic = lambda: withheld.INTERVAL
+
+    assert log.is_due("buy", "KeyError")
