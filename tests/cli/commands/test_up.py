@@ -78,7 +78,8 @@ def test_one_file_configures_the_node_the_commands_and_the_helpers(tmp_path: Pat
         assert 0 == up.run("member", "list").returncode
         with up.start("python", "-c", program) as helper:
             assert "v" == line_of(helper)
-        up.env.update(LIFERAFT_TOKEN_FILE="tokens")  # noqa: S106 - a file
+        up.env.update(LIFERAFT_TOKEN_FILE="wrong")  # noqa: S106 - a file
+        (up.directory / "wrong").write_text("w" * 43)
         assert 5 == up.run("kv", "get", "k").returncode
         assert 0 == up.run("kv", "get", "k", "--token-file", "token").returncode
 
