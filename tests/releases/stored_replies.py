@@ -14,6 +14,7 @@ from tests.releases.conversation import TIMEOUT, connected, receive, send
 
 # The kinds of frames in docs/reference/wire.md.
 HELLO, BIND, BOUND, UNBOUND, CALL, REPLY, FAILURE, PING = 1, 3, 4, 5, 6, 7, 8, 13
+MEMBERS = 17
 ACKED_BELOW_PLACE = {CALL: 2, PING: 1}
 IS_RESUMED_PLACE = 3
 
@@ -58,6 +59,8 @@ async def recording(node):
         # Either side may drop a connection that is in use. The client then opens another one.
         with suppress(ConnectionError):
             async for frame in frames:
+                if field_of(frame, 0) == MEMBERS:
+                    continue  # With the node's own address, a client would leave a slow proxy.
                 place = ACKED_BELOW_PLACE.get(field_of(frame, 0))
                 passed = frame if place is None else with_field(frame, place, 1)
                 session.note(passed)
