@@ -176,6 +176,7 @@ class Switchboard:
         call = request.call
         signature = self._signatures[call.method]
         try:
+            self._host.hosted.new_calls[call.method].check(call.arguments)
             handler(request, *signature.arguments.decode(call.arguments))
         except (BadInput, InvalidArgument, Lost) as error:
             declared = signature.declared

@@ -43,6 +43,7 @@ from liferaft.replicated.object_api import (
     shown_traceback,
 )
 from liferaft.rpc.schema.interface import raises, role
+from liferaft.serialization.admission import carries
 
 State = Literal["dead", "delayed", "ready", "running"]
 
@@ -259,6 +260,7 @@ class JobQueue:
         self._last_number: int = 0
 
     @raises(BadInput, QuotaExceeded)
+    @carries(lambda _queue, data, *_: [data])
     def put(
         self,
         queue: str,

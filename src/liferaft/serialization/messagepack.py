@@ -1,6 +1,9 @@
 """The MessagePack encoder and decoders, and the extensions for types that MessagePack lacks."""
 
 import enum
+import os
+import threading
+from collections import deque
 from typing import Any, Final
 
 import msgspec
@@ -29,6 +32,18 @@ StandardName: Final[Any] = enum.Enum(  # type: ignore[misc] # the members are co
 
 _STANDARD_NAMES: Final = {each.value.data: each for each in StandardName}
 
+PLACEHOLDER: Final = Ext(TYPE_EXTENSION, os.urandom(16))
+"""Where the wire type is `Any`, a copying decoder replaces this by the next of `set_aside.parts`.
+It never leaves the process, and is random so that no peer can send it."""
+
+
+class _SetAside(threading.local):
+    def __init__(self) -> None:
+        self.parts: deque[Any] = deque()
+
+
+set_aside: Final = _SetAside()
+
 
 def make_extension(code: int, data: bytes | memoryview) -> Any:
     """Return an `Ext`, or the member of `StandardName` that stands for it."""
@@ -44,7 +59,10 @@ def make_decoder(wire_type: Any) -> msgspec.msgpack.Decoder[Any]:
 def make_copying_decoder(wire_type: Any) -> msgspec.msgpack.Decoder[Any]:
     """Return a decoder whose extensions are no views, which would keep all the data in memory."""
     return msgspec.msgpack.Decoder(
-        wire_type,
-        dec_hook=arrays.decode_array,
-        ext_hook=lambda code, data: make_extension(code, bytes(data)),
+        wire_type, dec_hook=arrays.decode_array, ext_hook=_copy_extension
     )
+
+
+def _copy_extension(code: int, data: memoryview) -> Any:
+    copy = bytes(data)
+    return set_aside.parts.popleft() if copy == PLACEHOLDER.data else make_extension(code, copy)

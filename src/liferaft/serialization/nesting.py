@@ -30,14 +30,14 @@ _PARSER_LEVELS: Final = 1024
 """msgpack raises `StackError` for data with more levels than this."""
 
 _CONTAINERS: Final = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
-_OTHERS: Final = bytes(sorted(set(range(256)) - set(_CONTAINERS)))
+NOT_CONTAINERS: Final = bytes(sorted(set(range(256)) - set(_CONTAINERS)))
 _COUNTED_BYTES_MAX: Final = 2 * 1024
 """Up to this size, counting the bytes that may start a container is the fastest check."""
 
 _SAFE_RECURSION_LIMIT: Final = 10_000
 """Up to this limit, Python refuses deep JSON itself. Python 3.11 has crashed at 30,000 levels."""
 
-_JSON_STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+JSON_STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 _BRACKET_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NOT_BRACKETS: Final = bytes(sorted(set(range(256)) - set(b"[{]}")))
 
@@ -53,7 +53,7 @@ def is_nested_too_deep(data: bytes) -> bool:
     """Return whether `data` has more than `NESTING_MAX` levels."""
     # The parser copies the data. These two checks avoid that for nearly all frames.
     if len(data) <= _COUNTED_BYTES_MAX:
-        if len(data.translate(None, _OTHERS)) <= NESTING_MAX:
+        if len(data.translate(None, NOT_CONTAINERS)) <= NESTING_MAX:
             return False
     elif _has_few_values(data):
         return False
@@ -84,7 +84,7 @@ def check_json_depth(data: bytes) -> None:
     if min(len(data), sys.getrecursionlimit()) <= _SAFE_RECURSION_LIMIT:
         return
     # Each bracket outside of the strings becomes the signed byte 1 or -1.
-    steps = _JSON_STRING.sub(b"", data).translate(_BRACKET_STEPS, _NOT_BRACKETS)
+    steps = JSON_STRING.sub(b"", data).translate(_BRACKET_STEPS, _NOT_BRACKETS)
     if max(accumulate(memoryview(steps).cast("b")), default=0) > NESTING_MAX:
         raise RecursionError(f"it is nested more than {NESTING_MAX} deep")
 
@@ -95,18 +95,18 @@ def _has_few_values(data: bytes) -> bool:
     The last `NESTING_MAX - _VALUES_MAX` bytes are not examined. Each container takes at least one
     byte, so such data cannot be nested deeper than `NESTING_MAX`.
     """
-    sizes = _SIZES
+    sizes = SIZES
     enough = len(data) - (NESTING_MAX - _VALUES_MAX)
     offset = 0
     for _ in range(_VALUES_MAX):
         first = data[offset]
-        offset += sizes[first] or _size_of_long_value(data, offset)
+        offset += sizes[first] or size_of_long_value(data, offset)
         if offset >= enough:
             return True
     return False
 
 
-def _size_of_long_value(data: bytes, offset: int) -> int:
+def size_of_long_value(data: bytes | memoryview, offset: int) -> int:
     """Return the size of a bin, ext or str value that has a length field."""
     width, extra = _LENGTHS[data[offset]]
     start = offset + 1
@@ -137,4 +137,4 @@ _LENGTHS: Final = {
     **dict(zip(range(0xD9, 0xDC), ((1, 0), (2, 0), (4, 0)), strict=True)),
 }
 """For bin, ext and str: the size of their length field, and of other bytes before the data."""
-_SIZES: Final = tuple(map(_size_of_value, range(256)))
+SIZES: Final = tuple(map(_size_of_value, range(256)))

@@ -29,6 +29,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from types import GenericAlias
 from typing import Any, Final, get_args, get_origin
 
+from liferaft.serialization.admission import check_counts
 from liferaft.serialization.custom import CODECS
 
 DICT_KINDS: Final = (Counter, OrderedDict, defaultdict)
@@ -104,6 +105,8 @@ def build(cls: type, items: Any, setting: Any) -> Any:
         raise ValueError(f"Expected the items of a `{cls.__name__}`, got `{type(items).__name__}`")
     if cls is defaultdict:
         return defaultdict(None if setting is None else _FACTORIES[setting], items)
+    if cls is Counter:
+        check_counts(items.values())
     if cls is not deque:
         return cls(items)
     if setting is not None and len(items) > setting:

@@ -51,7 +51,7 @@ class _DirectConnection(Connection):
         method = request.method
         name = method.name.removesuffix(WATCH_MARK)
         assert isinstance(request.arguments, tuple), "only blocking stubs encode them"
-        arguments = method.arguments.decode(method.arguments.encode(request.arguments))
+        arguments = method.arguments.admit(method.arguments.encode(request.arguments))
         seen = (request.metadata or {}).get(SEEN_KEY)
 
         def run() -> object:

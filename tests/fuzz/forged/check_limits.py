@@ -4,11 +4,8 @@
 which would clash with that of other tests.
 """
 
-from collections import Counter
-from decimal import Decimal
 from typing import Any
 
-import numpy as np
 import pytest
 
 from tests.fuzz.forged.limits import LIMITS
@@ -21,24 +18,6 @@ def test_a_value_that_is_too_deep_for_a_frame_does_not_count_as_accepted() -> No
 
     assert batch.decode(b"\x91" * 200 + b"\x01")
     assert not batch.decode(b"\x91" * 529 + b"\x01")
-
-
-def test_only_a_counter_that_python_cannot_sort_may_fail_to_print() -> None:
-    batch = ValueBatch(Any, MESSAGEPACK, [])
-
-    assert batch.limit_for("print", [Counter({"a": np.zeros(2), "b": 1})])
-    assert batch.limit_for("print", Counter({"a": Decimal("NaN"), "b": 1}))
-    assert not batch.limit_for("print", Counter({"a": "text", "b": 1}))
-    assert not batch.limit_for("print", Counter({"a": 2, "b": 1}))
-
-
-@pytest.mark.parametrize(("levels", "is_compared"), [(10, True), (11, False)])
-def test_only_deeply_nested_counters_are_not_compared(levels: int, is_compared: bool) -> None:
-    value: Any = 1
-    for _ in range(levels):
-        value = [Counter({"a": value})]
-
-    assert is_compared == ("compare" in dict(ValueBatch(Any, MESSAGEPACK, []).steps(value, b"")))
 
 
 def test_an_object_without_equality_may_fail_to_be_stored_only_with_a_set() -> None:

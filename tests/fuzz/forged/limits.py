@@ -7,7 +7,6 @@ invalid must still pass the step "snapshot", unless a limit names that step too.
 import datetime as dt
 import enum
 import typing
-from collections import Counter
 from collections.abc import Callable, Collection
 from decimal import Decimal
 from typing import Any, NamedTuple
@@ -131,18 +130,6 @@ def _is_duration_without_unit(value: object) -> bool:
     return isinstance(value, np.timedelta64) and np.datetime_data(value.dtype)[0] == "generic"
 
 
-def _has_counts_without_order(value: object) -> bool:
-    if not isinstance(value, Counter):
-        return False
-    try:
-        value.most_common()
-    except TypeError:
-        return False  # `repr` then prints the counts unsorted.
-    except (ValueError, ArithmeticError):
-        return True
-    return False
-
-
 _STATES = ("actor's state", "replicated state")
 _ALL_TRIPS = ("result", "stored call", *_STATES, "snapshot", "JSON")
 
@@ -218,12 +205,6 @@ LIMITS = (
         " compares arrays by their text, so its call is undone.",
         ("print", "hash", "actor's state"),
         _with_part(_is_distant_date),
-    ),
-    Limit(
-        "Python sorts the counts of a Counter to print it, which fails for arrays and for a Decimal"
-        " NaN. The sender cannot print its Counter either, and an array is a valid count.",
-        ("print",),
-        _with_part(_has_counts_without_order),
     ),
     Limit(
         "NumPy has no hash for a duration without a unit.",

@@ -2,7 +2,7 @@
 
 import contextlib
 import functools
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import chain
 from random import Random
@@ -17,6 +17,7 @@ from liferaft.errors import ConfigurationError, InvalidArgument
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.digest import encoded_state
 from liferaft.rpc.wire.codec import ArgumentsCodec
+from liferaft.serialization.admission import admit
 from liferaft.serialization.arrays import contains_array_type
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
@@ -34,9 +35,6 @@ from tests.fuzz.forged.trees import Node
 from tests.fuzz.target import Broken
 
 CHANGES_PER_SAMPLE = 100
-
-COUNTER_LEVELS_MAX = 10
-"""A value with more levels of Counters is not compared."""
 
 
 class Format(NamedTuple):
@@ -73,12 +71,6 @@ def parts_of(value: object) -> Iterator[object]:
 
 def depth_of(value: object) -> int:
     return 1 + max(map(depth_of, items_of(value) or ()), default=0)
-
-
-def levels_of_counters(value: object) -> int:
-    """Return the largest number of Counters that lie one inside the other."""
-    inside = max(map(levels_of_counters, items_of(value) or ()), default=0)
-    return inside + isinstance(value, Counter)
 
 
 def fingerprint(value: Any) -> object:
@@ -260,18 +252,16 @@ class ValueBatch:
             if is_nested_too_deep(b"\x91" + arguments):
                 return ()
             with contextlib.suppress(InvalidArgument):
-                return self._arguments.decode(arguments)
+                return self._arguments.admit(arguments)
             return ()
         assert self._json is not None
         with contextlib.suppress(msgspec.DecodeError, Mismatch, *ENCODING_ERRORS):
-            return (self._json.decode(data),)
+            return (admit(self._json.decode, data),)
         return ()
 
     def steps(self, value: Any, data: bytes) -> Iterator[Step]:
         yield "print", lambda: check_size(repr(value) + str(value), data)
-        # Python's time to compare a Counter doubles with each level. SECURITY.md warns of that.
-        if levels_of_counters(value) <= COUNTER_LEVELS_MAX:
-            yield "compare", lambda: self._compare(value, data)
+        yield "compare", lambda: self._compare(value, data)
         yield "hash", lambda: _hash_if_possible(value)
         for each in self._destinations:
             yield from each.steps(value)
