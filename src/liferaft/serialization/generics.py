@@ -121,6 +121,34 @@ def loosened(hint: Any) -> Any:
     return Any if is_union and Any in parts else _with_parts(hint, parts)
 
 
+def with_defaults(hint: Any) -> Any:
+    """Replace the unbound type variables of an annotation or a generic class by their defaults."""
+    variables = (hint,) if isinstance(hint, TypeVar) else getattr(hint, "__parameters__", ())
+    if not variables or not all(map(_has_default, variables)):
+        return hint
+    if hasattr(hint, "__pydantic_generic_metadata__"):
+        # `Model[str]` is another class, and pydantic applies the defaults itself.
+        return typing.Annotated[hint, "with its defaults"]
+    bindings: dict[Any, Any] = {}
+    for each in variables:  # A default may name an earlier variable.
+        default = type(None) if each.__default__ is None else without_aliases(each.__default__)
+        bindings[each] = substitute(default, bindings)
+    generic: Any = hint
+    return generic[*bindings.values()] if isinstance(hint, type) else substitute(hint, bindings)
+
+
+def with_nested_defaults(hint: Any) -> Any:
+    """Apply `with_defaults` also to the generic classes in the arguments of an annotation."""
+    given = getattr(hint, "__args__", ()) if typing.get_origin(hint) else ()
+    parts = tuple(map(with_nested_defaults, given))
+    return with_defaults(hint if parts == given else _with_parts(hint, parts))
+
+
+def _has_default(variable: Any) -> bool:
+    """Return whether a type variable has a default. That of `typing` has none before 3.13."""
+    return isinstance(variable, TypeVar) and getattr(variable, "has_default", bool)()
+
+
 def as_collection(hint: Any) -> Any:
     """Replace `Iterable` by `Collection` in `Iterable[T]` and in `Iterable[T] | None`."""
     origin = typing.get_origin(hint) or hint

@@ -39,6 +39,8 @@ class Layout(NamedTuple):
     """Sets a field of an instance again; None without a hook such as `__post_init__`."""
     excluded: frozenset[str] = frozenset()
     """The fields of the class that `fields` leaves out on purpose."""
+    needs_admission: bool = False
+    """Whether `create` refuses some new values that it accepts from the log."""
 
     def without(self, names: frozenset[str]) -> "Layout":
         """Return a layout that does not encode these fields."""

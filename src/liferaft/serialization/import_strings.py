@@ -1,0 +1,92 @@
+"""Keeps pydantic's `ImportString` from importing a name that came from the network.
+
+    value                       names
+    a new call, mail or job     all are refused
+    a result, a mail, a job     only what this process has imported already
+    the log, a state            are imported, because a replay must give the old result
+
+Only pydantic knows which text it will take for a name: in a union, even a plain dict may become a
+model. It has no hook for that, so `guarded` wraps the function with which it imports.
+"""
+
+import functools
+import sys
+import weakref
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, Final
+
+from liferaft.serialization.admission import is_admitting
+
+is_from_log: Final = ContextVar("liferaft_is_from_log", default=False)
+"""Whether a node is applying an entry, whose values were admitted before."""
+
+_is_decoding: Final = ContextVar("liferaft_is_decoding", default=False)
+_WITHOUT_IMPORTS: Final = weakref.WeakSet[type]()
+"""Each model's schema has all models below it, so searching them again would be quadratic."""
+
+
+def imports_names(schema: Any) -> bool:
+    """Return whether a pydantic schema has an `ImportString` at any depth."""
+    import_string = sys.modules["pydantic._internal._validators"].import_string
+    parts = [schema]
+    models = []
+    for part in parts:
+        if part is import_string:
+            return True
+        if type(part) in (list, tuple):
+            parts += part
+        elif type(part) is dict:
+            is_model = isinstance(part.get("cls"), type) and part.get("type") == "model"
+            if not (is_model and part["cls"] in _WITHOUT_IMPORTS):
+                parts += part.values()
+                models += [part["cls"]] if is_model else []
+    _WITHOUT_IMPORTS.update(models)
+    return False
+
+
+def guarded(validate: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Return a function that lets pydantic validate a received value, under the rules above."""
+    _wrap_import()
+
+    def validate_received(value: Any) -> Any:
+        token = _is_decoding.set(True)
+        try:
+            return validate(value)
+        finally:
+            _is_decoding.reset(token)
+
+    return validate_received
+
+
+@functools.cache
+def _wrap_import() -> None:
+    validators = vars(sys.modules["pydantic._internal._validators"])
+    import_name = validators["_import_string_logic"]
+
+    def checked(name: str) -> Any:
+        if not _is_decoding.get() or is_from_log.get():
+            return import_name(name)
+        if is_admitting():
+            # Not a `ValueError`: a union would try its next member, and the log would get the name.
+            raise PermissionError(
+                "an `ImportString` would run code that the sender chooses: give the field the type"
+                " `Literal` or `str`, and look the name up yourself"
+            )
+        return _already_imported(name.strip())
+
+    validators["_import_string_logic"] = checked
+
+
+def _already_imported(name: str) -> Any:
+    if name in sys.modules:
+        return sys.modules[name]
+    module, _, attribute = name.rpartition(":" if ":" in name else ".")
+    # `getattr` could call the module's `__getattr__`, which often imports.
+    members = getattr(sys.modules.get(module), "__dict__", {})
+    if attribute not in members:
+        raise PermissionError(
+            f"liferaft does not import {name!r:.80} for an `ImportString`: if you trust that name,"
+            " import it when this program starts"
+        )
+    return members[attribute]
