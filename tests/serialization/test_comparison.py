@@ -312,7 +312,7 @@ class Trimmed:
 
 
 def test_unchanged_records_are_compared_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(comparison, "_compare")
+    monkeypatch.delattr(comparison._Comparison, "compare")
     value = (1, [0.5] * COUNT, {"teas": [Trimmed("tea") for _ in range(COUNT)]})
     codec = ValueCodec(tuple[pydantic.PositiveInt, list[float], dict[str, list[Trimmed]]])
 

@@ -16,6 +16,7 @@ import enum
 import functools
 import inspect
 import numbers
+import sys
 from collections import abc, defaultdict, deque
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
@@ -27,11 +28,13 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from liferaft.serialization import arrays
+from liferaft.serialization.corrections import Correction, applies
 from liferaft.serialization.custom import codec_of
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.records.classes import attributes_of, field_names
+from liferaft.serialization.nesting import is_deeper_than
+from liferaft.serialization.records.classes import attributes_of, field_names, last_caching_model
 from liferaft.serialization.records.pydantic_models import is_model
 from liferaft.serialization.standard_types import BASIC, TEXTUAL
 
@@ -45,10 +48,19 @@ _LEVELS_MAX: Final = 32
 """The depth at which `are_alike` gives up. It has no recursion, so it would otherwise accept a
 value that is too deep for the code that walks through it later."""
 
+_EQ_LEVELS_MAX: Final = 6
+"""The depth up to which it does not matter that pydantic's `==` may compare a part repeatedly."""
+
 _VALIDATED_AGAIN: Final = (
     "\nThe receiver validates a model again, so each field must accept its own value: correct the"
     " value or the validator, use a plain type instead of `Json` or `Base64Bytes`, or register the"
     " model with liferaft.codec"
+)
+
+_WOULD_CHANGE: Final = (
+    "the value would change when the receiver creates the object and runs its validators or"
+    " `__post_init__`: keep it in a field that they leave unchanged, or register the class with"
+    " liferaft.codec"
 )
 
 _NOT_VALIDATED: Final = (
@@ -99,6 +111,7 @@ def check_round_trip(
     `classes` are those of the value's annotation. They choose the advice in an error.
     """
     data = encode(packed)
+    earlier = last_caching_model()
     try:
         received = decode(data)
     except MemoryError:
@@ -109,58 +122,100 @@ def check_round_trip(
         raise
     except Exception as error:  # a user's class may raise anything
         raise Mismatch(str(error)) from error
+    may_double = last_caching_model() is not earlier and is_deeper_than(
+        memoryview(data), _EQ_LEVELS_MAX
+    )
+    comparison = _Comparison(mode, is_eq_quick=not may_double)
     try:
-        if not are_alike([value], [received], _judge_sent):
-            _compare(value, received, "")
+        if not are_alike([value], [received], comparison.judge):
+            comparison.compare(value, received, "")
     except Mismatch as error:
         if not mode.validates and any(map(is_model, classes)):
             error.reason = _NOT_VALIDATED
         raise
 
 
-def _judge_sent(cls: type, sent: Column, received: Column) -> Likeness:
-    """Do for a column what `_compare` does for a value."""
-    is_flat = cls in (list, tuple) and BASIC.issuperset(map(type, chain.from_iterable(sent)))
-    if is_flat or cls in BASIC or cls in TEXTUAL or is_model(cls):
-        with contextlib.suppress(ValueError):  # A model may contain an array.
-            if sent == received:
-                return Likeness.EQUAL
-    # A hook may add the same global object to each record, and that object may be large.
-    elif has_columns(cls) and codec_of(cls) is None and sent[0] is not received[0]:
-        return Likeness.AS_THEIR_PARTS
-    for one, other in zip(sent, received, strict=True):
-        _compare(one, other, "")
-    return Likeness.EQUAL
+class _Comparison:
+    """Compares one value that is sent with its copy.
 
+    A hook may put a part of a record into a second attribute too. Comparing it in both places would
+    double the time at each level, so equal pairs are remembered. pydantic's `==` does not do that:
+    unless `is_eq_quick`, it is asked only after a difference was found.
+    """
 
-def _compare(sent: Any, received: Any, path: str) -> None:
-    """Raise `Mismatch` at the first difference. `pack` has checked the classes of containers."""
-    cls = type(sent)
-    if sent is received or (cls in (str, int, float) and sent == received):
-        return
-    if arrays.is_array(sent) or (cls is type(received) and codec_of(cls) is not None):
-        # Do not compare arrays or values with a custom codec, which may not support `==`.
-        return
-    # Try pydantic's `==` first, because it is faster. It raises an exception if a field is an
-    # array or a signalling NaN; then compare field by field.
-    with contextlib.suppress(ValueError, ArithmeticError):
-        if is_model(cls) and sent == received:
+    def __init__(self, mode: Mode, *, is_eq_quick: bool) -> None:
+        self._mode = mode
+        self._is_eq_quick = is_eq_quick
+        self._is_unequal = False
+        """Whether the `==` of a model has confirmed a difference."""
+        self._equal: dict[tuple[int, int], object] = {}
+        """The equal pairs by their addresses, which stay in use for as long as they are here."""
+
+    def judge(self, cls: type, sent: Column, received: Column) -> Likeness:
+        """Do for a column what `compare` does for a value."""
+        is_flat = cls in (list, tuple) and BASIC.issuperset(map(type, chain.from_iterable(sent)))
+        if is_flat or cls in BASIC or cls in TEXTUAL or is_model(cls):
+            with contextlib.suppress(ValueError):  # A model may contain an array.
+                if (self._is_eq_quick or not is_model(cls)) and sent == received:
+                    return Likeness.EQUAL
+        # A hook may add the same global object to each record, and that object may be large.
+        elif has_columns(cls) and codec_of(cls) is None and sent[0] is not received[0]:
+            return Likeness.AS_THEIR_PARTS
+        for one, other in zip(sent, received, strict=True):
+            self.compare(one, other, "")
+        return Likeness.EQUAL
+
+    def compare(self, sent: Any, received: Any, path: str) -> None:
+        """Raise `Mismatch` at the first difference. `pack` has checked the containers' classes."""
+        cls = type(sent)
+        if sent is received or (cls in (str, int, float) and sent == received):
             return
-    parts = _parts_of(sent)
-    received_parts = _parts_of(received)
-    if parts is not None and received_parts is not None:
-        for step in parts | received_parts:
-            missing = msgspec.UNSET
-            # The receiver fills in the default of a field that is `UNSET`.
-            if parts.get(step) is not missing:
-                _compare(parts.get(step, missing), received_parts.get(step, missing), path + step)
-    elif _differ(sent, received):
-        raise Mismatch(
-            "the value would change when the receiver creates the object and runs its validators or"
-            " `__post_init__`: keep it in a field that they leave unchanged, or register the class"
-            " with liferaft.codec",
-            path,
-        )
+        if cls is type(received) and codec_of(cls) is not None:
+            return  # A value with a custom codec may not support `==`.
+        if arrays.is_array(sent):
+            # A state keeps its stored fields, whatever a hook does.
+            is_checked = self._mode is not Mode.STATE and applies(Correction.EQUAL_ARRAYS)
+            if is_checked and not _are_equal_arrays(sent, received):
+                raise Mismatch(_WOULD_CHANGE, path)
+            return
+        key = address_of(sent), address_of(received)
+        if key in self._equal or (self._is_eq_quick and _are_equal_models(sent, received)):
+            return
+        parts = _parts_of(sent)
+        received_parts = _parts_of(received)
+        if parts is None or received_parts is None:
+            if _differ(sent, received):
+                raise Mismatch(_WOULD_CHANGE, path)
+            return
+        try:
+            for step in parts | received_parts:
+                missing = msgspec.UNSET
+                # The receiver fills in the default of a field that is `UNSET`.
+                if parts.get(step) is not missing:
+                    other = received_parts.get(step, missing)
+                    self.compare(parts.get(step, missing), other, path + step)
+        except Mismatch:
+            # The `==` of the innermost model may ignore the difference.
+            if self._is_eq_quick or self._is_unequal or not _are_equal_models(sent, received):
+                self._is_unequal |= is_model(cls)
+                raise
+        self._equal[key] = sent, received
+
+
+def _are_equal_models(sent: Any, received: Any) -> bool:
+    """Return whether pydantic's `==` says yes, which is faster than a comparison of the fields."""
+    # It raises an exception if a field is an array or a signalling NaN.
+    with contextlib.suppress(ValueError, ArithmeticError):
+        return is_model(type(sent)) and bool(sent == received)
+    return False
+
+
+def _are_equal_arrays(sent: Any, received: Any) -> bool:
+    if not arrays.is_array(received) or sent.dtype != received.dtype:
+        return False
+    equal = functools.partial(sys.modules["numpy"].array_equal, sent, received)
+    # Looking for NaN takes several times as long, and fails for strings.
+    return bool(equal() or (sent.dtype.kind in "fcmM" and equal(equal_nan=True)))
 
 
 def _differ(sent: Any, received: Any) -> bool:

@@ -1,0 +1,43 @@
+"""The corrections to the encoding of 0.1.0, which must not change the result of a replay.
+
+A command encodes its result and the arguments of its timers on each node, and again in each replay.
+So a correction applies there only from an entry of the log on; see `liferaft.levels`. Bytes that
+identify a timer, or that replicas compare, must stay the same in all releases. The code that makes
+them uses `without`.
+"""
+
+import enum
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+
+
+class Correction(enum.Enum):
+    """A rule by which a value arrives unchanged, although 0.1.0 changed it."""
+
+    EXACT_MEMBER = enum.auto()
+    """A union prefers a member that turns no `int` into a `float`."""
+    EQUAL_ARRAYS = enum.auto()
+    """The sender refuses a record whose hook would change an array."""
+
+
+conditions: Final[list[Callable[[], bool]]] = []
+"""Each must hold for a correction to apply. `replicated.object_api` adds that of the log."""
+
+_suspended: Final = ContextVar[tuple[Correction, ...]]("liferaft_suspended", default=())
+
+
+def applies(correction: Correction) -> bool:
+    """Return whether a correction applies to the value that is being encoded."""
+    return correction not in _suspended.get() and all(holds() for holds in conditions)
+
+
+@contextmanager
+def without(*corrections: Correction) -> Iterator[None]:
+    """Encode values without these corrections inside a `with` block."""
+    token = _suspended.set(_suspended.get() + corrections)
+    try:
+        yield
+    finally:
+        _suspended.reset(token)
