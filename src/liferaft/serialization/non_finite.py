@@ -21,6 +21,7 @@ _ANY: Final = types.AnyType()
 
 # A `float` would lose digits that a field of the type `Decimal` keeps.
 _parse: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
 def encode_json(packed: Any) -> bytes:
@@ -44,12 +45,12 @@ def _with_words(value: Any) -> Any:
     return str(value) if type(value) is float and not math.isfinite(value) else value
 
 
-def decode_json(decoder: msgspec.json.Decoder[Any], data: bytes | str) -> Any:
+def decode_json(decoder: msgspec.json.Decoder[Any], data: bytes | str | msgspec.Raw) -> Any:
     """Decode JSON in which a `float` may be one of the strings of `encode_json`."""
     try:
         return decoder.decode(data)
     except msgspec.ValidationError as error:
-        text = data if isinstance(data, str) else data.decode(errors="replace")
+        text = data if isinstance(data, str) else str(data, errors="replace")
         if not (_REFUSED_WORD.match(str(error)) and any(f'"{each}"' in text for each in _WORDS)):
             raise
     # msgspec reads the words with `strict=False`, but then also reads "5" as 5 in `Decimal | int`.
@@ -66,6 +67,8 @@ def _with_numbers(value: Any, info: types.Type) -> Any:
     """Return parsed JSON with a `float` for each word that its type does not take as a string."""
     members = _members(info)
     kinds = set(map(type, members))
+    if types.RawType in kinds:
+        return msgspec.Raw(_encode(value))
     if type(value) is dict:
         fields, others = _parts(members, value)
         return {key: _with_numbers(each, fields.get(key, others)) for key, each in value.items()}

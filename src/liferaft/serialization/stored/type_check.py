@@ -20,6 +20,8 @@ from liferaft.serialization.converters.scalars import ScalarConverter
 from liferaft.serialization.converters.unions import UnionConverter
 from liferaft.serialization.converters.untyped import AnyConverter
 from liferaft.serialization.errors import UnsupportedType
+from liferaft.serialization.modes import Mode
+from liferaft.serialization.records.classes import way_around
 from liferaft.serialization.records.pydantic_models import is_model
 from liferaft.serialization.stored.rules import StateRules
 
@@ -31,10 +33,12 @@ def check_type(root: Converter, rules: StateRules) -> None:
     containers = [
         each for each in reachable([root]) if isinstance(each, StandardContainerConverter)
     ]
-    if not rules.allows_defaultdict and any(each.cls is defaultdict for each in containers):
-        raise UnsupportedType(DEFAULTDICT_ADVICE)
+    for container in containers:
+        if container.cls is defaultdict and not rules.allows_defaultdict:
+            raise _defaultdict_error(root, container)
     found = [root, *containers]  # The items of a container are also checked inside a model.
-    fields: dict[Converter, str] = {}  # The innermost field that contains each converter.
+    # The innermost field that contains each converter, and the advice for its record.
+    fields: dict[Converter, tuple[str, str]] = {}
     for converter in found:
         # A codec may return any value, and a model may have fields that only pydantic knows.
         if isinstance(converter, CustomConverter) or is_model(converter.hint):
@@ -43,14 +47,23 @@ def check_type(root: Converter, rules: StateRules) -> None:
             _check_one(converter, rules)
         except UnsupportedType as error:
             if converter in fields:
-                error.inside(fields[converter])
+                error.inside(*fields[converter])
             raise
         found += [child for child in converter.children if child not in found]
         if isinstance(converter, RecordConverter):
-            names = [f"{converter.name}.{each.name}" for each in converter.layout.fields]
+            advice = way_around(converter.hint, Mode.STATE)
+            names = [(f"{converter.name}.{each.name}", advice) for each in converter.layout.fields]
             fields.update(zip(converter.children, names, strict=True))
         elif converter in fields:
             fields.update(dict.fromkeys(converter.children, fields[converter]))
+
+
+def _defaultdict_error(root: Converter, container: Converter) -> UnsupportedType:
+    error = UnsupportedType(DEFAULTDICT_ADVICE)
+    for each in reversed(reachable([root])):
+        if isinstance(each, RecordConverter) and container in reachable([each]):
+            return error.inside(each.name, way_around(each.hint, Mode.STATE))
+    return error
 
 
 def _check_one(converter: Converter, rules: StateRules) -> None:
