@@ -1,7 +1,7 @@
 """Describes an interface to a client that may not call all of its methods.
 
 A default can be a secret, as in `def push(self, password: str = "...")`. So such a client gets no
-defaults of those methods, and none of the fields of classes that only those methods use. The
+defaults of those methods, and no defaults or notes of the classes that only those methods use. The
 methods themselves stay, so that a call raises `PermissionDenied`.
 """
 
@@ -47,7 +47,8 @@ def _description(interface: Interface, roles: frozenset[str] | None) -> Descript
     redactor.add_denied()
     for key, each in classes.items():
         if key not in visible and isinstance(each, FieldsDescription):
-            classes[key] = replace(each, fields=[replace(f, default=UNSET) for f in each.fields])
+            fields = [replace(field, default=UNSET, notes=UNSET) for field in each.fields]
+            classes[key] = replace(each, fields=fields)
     return description_of("", interface, methods, redactor.describer)
 
 
