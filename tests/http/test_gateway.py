@@ -220,8 +220,8 @@ async def test_streams_are_lines_of_json(gateway: Gateway) -> None:
         ("POST", "/openapi.json", {}, 405, "use GET"),
         ("POST", "/todo/add", {"json": {"text": 3}}, 422, "Expected `str`, got `int`"),
         ("POST", "/todo/add", {"json": {"text": ""}}, 422, "length >= 1 - at `$.text`"),
-        ("POST", "/todo/add", {"json": {}}, 422, "missing required field `text`"),
-        ("POST", "/todo/add", {"json": {"text": "x", "y": 1}}, 422, "unknown field `y`"),
+        ("POST", "/todo/add", {"json": {}}, 422, "Field required - at `$.text`"),
+        ("POST", "/todo/add", {"json": {"text": "x", "y": 1}}, 422, "Unknown field - at `$.y`"),
         ("POST", "/todo/add", {"json": [1]}, 422, "Expected `object`, got `array`"),
         ("POST", "/todo/due", {"json": {"on": "soon"}}, 422, "Invalid RFC3339"),
         ("POST", "/todo/add", {"content": b"{", "headers": {"content-type": "application/json"}},
@@ -394,7 +394,7 @@ async def test_a_gateway_follows_a_changed_interface_and_drops_no_field() -> Non
     app.close()
 
     assert (True, 422, {"a": 1}) == (accepted.is_success, refused.status_code, result.json())
-    assert "unknown field `b`" in refused.text
+    assert "Unknown field - at `$.item.b`" in refused.text
     assert [new.Item(1, 7)] == new.seen
 
 
@@ -507,7 +507,7 @@ async def test_only_permission_denied_keeps_its_status_if_a_remote_method_raises
 
 
 @pytest.mark.looptime
-async def test_a_stopped_server_causes_status_502() -> None:
+async def test_a_stopped_server_causes_status_503() -> None:
     class Items(Protocol):
         async def items(self) -> list[Item]: ...
 
@@ -519,7 +519,8 @@ async def test_a_stopped_server_causes_status_502() -> None:
     await host.astop()
     async with client_of(app) as client:
         answer = await client.post("/todo/items")
-    assert 502 == answer.status_code
+    assert 503 == answer.status_code
+    assert "1" == answer.headers["Retry-After"]
     app.close()
     await liferaft.aclose(stub)
 

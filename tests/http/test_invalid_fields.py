@@ -1,0 +1,316 @@
+"""A response with the status 422 lists each invalid field, and OpenAPI has the fields' limits."""
+
+import contextlib
+import dataclasses
+import enum
+import re
+from collections.abc import Iterator
+from decimal import Decimal
+from typing import Annotated, NamedTuple
+
+import jsonschema
+import msgspec
+import pydantic
+import pytest
+from openapi_spec_validator import validate
+from pydantic import Field, PositiveInt, Secret, SecretStr
+
+import liferaft
+from liferaft.actors.classes import ActorClass
+from liferaft.http import Gateway
+from liferaft.http.invalid_fields import FIELDS_MAX, invalid_fields_in
+from liferaft.rpc.schema.compatibility import encoded_description
+from liferaft.rpc.schema.interface import Interface, describe
+from liferaft.rpc.schema.redaction import describe_for
+from liferaft.rpc.server.directory import read_description
+from tests.actors.harness import simulated
+from tests.http.test_gateway import client_of
+from tools.memory_network import MemoryNetwork
+
+validated = []
+
+
+class Color(enum.Enum):
+    RED = "red"
+
+
+class Address(pydantic.BaseModel):
+    code: str = Field(pattern=r"^\d+$", description="The postal code")
+
+
+class Login(pydantic.BaseModel):
+    password: SecretStr = Field(min_length=20)
+    color: Secret[Color] | None
+    keys: dict[SecretStr, int] = {}
+
+
+class Person(pydantic.BaseModel):
+    name: str = Field(min_length=2, description="As in the passport")
+    age: int = Field(default=1, ge=0, lt=150)
+    nick: Annotated[str, Field(max_length=3)] | None = None
+    scores: list[PositiveInt] = Field(default=[], max_length=5)
+    by_year: dict[int, pydantic.conint(le=9)] = {}
+    homes: list[Address] = []
+    price: Decimal = Field(default=Decimal(1), gt=Decimal("0.5"))
+    huge: float = Field(default=0, le=2**70, ge=float("-inf"))
+    place: tuple[Annotated[float, Field(le=90)], float] = (0, 0)
+    codes: pydantic.RootModel[list[PositiveInt]] | None = None
+    mixed: list[Address | int | Decimal | str] = []
+    word: pydantic.constr(pattern=re.compile("^a")) = "a"
+
+    @pydantic.model_validator(mode="after")
+    def _is_adult(self):
+        if self.name == "adult" and self.age < 18:
+            raise ValueError("too young")
+        return self
+
+
+class Node(pydantic.BaseModel):
+    number: PositiveInt
+    below: list["Node"] = []
+
+    @pydantic.field_validator("number")
+    @classmethod
+    def _count(cls, number):
+        validated.append(number)
+        return number
+
+
+class Pair(NamedTuple):
+    left: int
+    right: int
+
+
+@dataclasses.dataclass
+class Span:
+    start: Annotated[int, Field(ge=0, description="The first day")]
+    end: int
+
+    def __post_init__(self):
+        if self.end < self.start:
+            raise ValueError("it ends before its start")
+
+
+class People:
+    def add(self, person: Person, times: int = 1) -> Person:
+        return person
+
+    def plan(self, spans: Annotated[list[Span], Field(max_length=3)], pair: Pair) -> None: ...
+
+    def either(self, one: Span | Address) -> None: ...
+
+    def log_in(self, login: Login) -> None: ...
+
+    def plant(self, tree: Node) -> None: ...
+
+    def load(self, spans: Iterator[Span]) -> None: ...
+
+
+def described(cls):
+    encoded = msgspec.msgpack.encode(describe("", Interface.of(cls)))
+    return liferaft.interface_class(read_description(encoded))
+
+
+@pytest.fixture
+async def web():
+    gateway = Gateway()
+    gateway.host(People(), People)
+    with contextlib.closing(gateway):
+        async with client_of(gateway) as client:
+            yield client
+
+
+async def places(web, method, **body):
+    answer = await web.post(f"/People/{method}", json=body)
+    assert 422 == answer.status_code
+    return sorted(".".join(map(str, each["loc"])) for each in answer.json()["errors"])
+
+
+async def test_an_entry_has_the_place_the_message_and_the_kind(web):
+    body = {"person": {"name": "", "age": "old"}, "time": 1}
+
+    problem = (await web.post("/People/add", json=body)).json()
+
+    assert [
+        {"loc": ["person", "age"], "msg": "Expected `int`, got `str`", "type": "value_error"},
+        {
+            "loc": ["person", "name"],
+            "msg": "String should have at least 2 characters",
+            "type": "string_too_short",
+        },
+        {"loc": ["time"], "msg": "Unknown field", "type": "extra_forbidden"},
+    ] == problem["errors"]
+    detail = "add: Expected `int`, got `str` - at `$.person.age` (and 2 more in `errors`)"
+    assert detail == problem["detail"]
+
+
+@pytest.mark.parametrize(
+    ("person", "expected"),
+    [
+        ({"age": -1, "nick": "long"}, "age name nick"),
+        ({"name": "ann", "scores": [0, "a", 1, -1]}, "scores.0 scores.1 scores.3"),
+        ({"name": "ann", "by_year": {"1": 10, "2": "a", "x": 1}}, "by_year.1 by_year.2 by_year.x"),
+        ({"name": "", "homes": [{"code": "x"}, {}, 1]}, "homes.0.code homes.1.code homes.2 name"),
+        ({"name": "ann", "price": 0.5, "place": [91, "a"]}, "place.0 place.1 price"),
+        ({"name": "ann", "codes": {"root": [0, "a"]}}, "codes.root.0 codes.root.1"),
+        ({"name": "ann", "mixed": [{"type": "Address", "value": {}}]}, "mixed.0.value.code"),
+        ({"name": "adult", "age": "old"}, "age"),  # The model's validator would see the default.
+    ],
+)
+async def test_each_invalid_field_of_a_model_is_listed_once(web, person, expected):
+    assert [f"person.{each}" for each in expected.split()] == await places(
+        web, "add", person=person
+    )
+
+
+async def test_the_validator_of_a_whole_model_is_listed_beside_other_parameters(web):
+    assert ["person", "times"] == await places(web, "add", person={"name": "adult"}, times="x")
+
+
+async def test_dataclasses_lists_and_named_tuples_are_listed(web):
+    spans = [{"start": -1}, {"start": 2, "end": 1}, {"start": 0, "end": 0, "x": 1}, 4]
+
+    found = await places(web, "plan", spans=spans, pair=[1, "a"])
+
+    assert "pair.1 spans spans.0.end spans.0.start spans.1 spans.2.x spans.3" == " ".join(found)
+
+
+async def test_the_fields_of_a_tagged_value_are_listed(web):
+    found = await places(web, "either", one={"type": "Span", "value": {"start": -1}})
+
+    assert ["one.value.end", "one.value.start"] == found
+
+
+async def test_each_line_of_a_stream_is_listed(web):
+    lines = b'{"start": -1, "end": 1}\n{"start": 1, "end": 1}\n{"start": 1}'
+    headers = {"content-type": "application/x-ndjson"}
+
+    answer = await web.post("/People/load", content=lines, headers=headers)
+
+    found = [each["loc"] for each in answer.json()["errors"]]
+    assert [["spans", 0, "start"], ["spans", 2, "end"]] == found
+
+
+async def test_no_secret_is_quoted(web):
+    login = {"password": "PRIVATE", "color": "PRIVATE", "keys": {"PRIVATE": "a"}}
+
+    answer = await web.post("/People/log_in", json={"login": login})
+
+    assert 3 == len(answer.json()["errors"])
+    assert "PRIVATE" not in answer.text
+
+
+async def test_the_response_has_a_limited_size(web):
+    body = {"person": {"name": "ann", "by_year": {str(n) + "x" * 2000: 1 for n in range(200)}}}
+
+    answer = await web.post("/People/add", json=body)
+
+    assert FIELDS_MAX == len(answer.json()["errors"])
+    assert len(answer.content) < 50_000
+
+
+@pytest.mark.parametrize(("leaf", "runs"), [(21, 21), (0, 20)])
+async def test_a_validator_runs_once_at_any_depth(web, leaf, runs):
+    tree = {"number": leaf}
+    for number in range(1, 21):
+        tree = {"number": number, "below": [tree]}
+    validated.clear()
+
+    await web.post("/People/plant", json={"tree": tree})
+
+    assert runs == len(validated)
+
+
+async def test_without_the_class_the_refusal_of_the_server_is_listed():
+    gateway, network, cls = Gateway(), MemoryNetwork(), described(People)
+    async with (
+        await liferaft.aserve(People(), "memory:a", network=network),
+        await liferaft.aconnect(cls, "memory:a", network=network) as stub,
+        client_of(gateway) as web,
+    ):
+        gateway.host(stub, cls)
+        limits = await places(web, "add", person={"name": "", "scores": [1, 0]})
+        nested = await places(web, "add", person={"name": "", "homes": [{"code": "x"}]})
+        whole = await places(web, "add", person={"name": "adult"})
+        types = await places(web, "add", person={"age": "old", "scores": [0]}, times="x")
+    gateway.close()
+
+    assert ["person.name", "person.scores.1"] == limits
+    assert ["person.homes.0.code", "person.name"] == nested
+    assert ["person"] == whole
+    assert ["person.age", "person.name", "person.scores.0", "times"] == types
+
+
+def test_a_long_text_of_a_server_takes_linear_time():
+    assert [] == invalid_fields_in("\n" + "  a [type=" * 100_000 + "\n" + "a\n" * 100_000)
+
+
+class Club:
+    def join(self, person: Person) -> None: ...
+
+
+class Street:
+    def add(self, address: Address) -> None: ...
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_call_and_a_message_for_an_actor_are_listed(cluster):
+    gateway = Gateway()
+    gateway.host_actors(liferaft.Actors(Club))
+    body = {"person": {"name": "", "age": -1}}
+    async with liferaft.Worker([Club], cluster=cluster.client()), client_of(gateway) as web:
+        call = await web.post("/Club/chess/join", json=body)
+        message = await web.post("/Club/chess/join", json=body, headers={"Prefer": "respond-async"})
+        gateway.host_actors(await liferaft.Actors.anamed("Club"), name="Copy")
+        copy = await web.post("/Copy/chess/join", json=body)
+
+    expected = [["person", "name"], ["person", "age"]]
+    for answer in (call, message, copy):
+        assert expected == [each["loc"] for each in answer.json()["errors"]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_described", [False, True])
+async def test_the_document_has_the_limits_and_descriptions_of_fields(web, is_described):
+    gateway = Gateway()
+    gateway.host(People(), described(People) if is_described else People)
+
+    document = gateway.openapi()
+
+    validate(document)
+    schemas = document["components"]["schemas"]
+    fields = schemas["Person"]["properties"]
+    assert {"type": "string", "minLength": 2, "description": "As in the passport"} == fields["name"]
+    assert {"minimum": 0, "exclusiveMaximum": 150}.items() <= fields["age"].items()
+    assert [{"type": "string", "maxLength": 3}, {"type": "null"}] == fields["nick"]["anyOf"]
+    assert 5 == fields["scores"]["maxItems"]
+    assert {"type": "integer", "exclusiveMinimum": 0} == fields["scores"]["items"]
+    assert 9 == fields["by_year"]["additionalProperties"]["maximum"]
+    assert 0.5 == fields["price"]["exclusiveMinimum"]
+    assert 90 == fields["place"]["prefixItems"][0]["maximum"]
+    assert "^a" == fields["word"]["pattern"]
+    assert r"^\d+$" == schemas["Address"]["properties"]["code"]["pattern"]
+    assert "The first day" == schemas["Span"]["properties"]["start"]["description"]
+    assert 20 == schemas["Login"]["properties"]["password"]["minLength"]
+    problem = (await web.post("/People/add", json={})).json()
+    assert "errors" in schemas["Problem"]["properties"]
+    jsonschema.validate(problem, document | {"$ref": "#/components/schemas/Problem"})
+
+
+def test_notes_change_no_fingerprint_and_no_handshake():
+    assert "39ad7231f84d" == ActorClass(Street()).registration.code.fingerprint
+    assert b"passport" not in encoded_description(Interface.of(Club))
+
+
+def test_a_client_gets_no_notes_of_classes_that_it_may_not_use():
+    class Office:
+        def find(self, address: Address) -> None: ...
+
+        @liferaft.role("admin")
+        def add(self, person: Person) -> None: ...
+
+    text = repr(describe_for("", Interface.of(Office), frozenset({"client"})))
+
+    assert "postal code" in text
+    assert "passport" not in text
