@@ -2,17 +2,25 @@
 
 import asyncio
 import sys
+from collections.abc import Awaitable, Callable
 from contextlib import closing
+from functools import partial
+from typing import Final, TypeVar
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
-from liferaft.cli.exits import ExitStatus
+from liferaft.cli.exits import ExitStatus, message_of
 from liferaft.cli.http_server import HttpServer
 from liferaft.cli.remote import ACTOR_STORE, RemoteServer
-from liferaft.errors import NoSuchObject
+from liferaft.errors import NoSuchObject, TlsFailed
 from liferaft.http.gateway import Gateway
+from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.transport.address import parse_address
 from liferaft.rpc.transport.descriptors import raise_limit
 from liferaft.rpc.transport.exposure import Exposure
+
+ResultT = TypeVar("ResultT")
+
+_RETRIES: Final = RetryPolicy()
 
 
 def http(
@@ -25,6 +33,8 @@ def http(
     connection: ConnectionOptions = UNSET,
 ) -> int:
     """Serve the objects of a server over HTTP and JSON, with an OpenAPI document at /openapi.json.
+
+    The gateway waits for the server, and answers with the status 503 during a later outage.
 
     Parameters
     ----------
@@ -74,16 +84,30 @@ async def _serve(
     server: RemoteServer, actors: tuple[str, ...], gateway: Gateway, front: HttpServer
 ) -> None:
     async with server:
-        names = await server.names()
+        names = await _when_up(server.names)
         if not names:
             raise NoSuchObject(f"the server at {server.address} has no objects")
         for name in actors:
-            gateway.host_actors(await server.actors(name))
+            gateway.host_actors(await _when_up(partial(server.actors, name)))
         for name in names:
             # The store would give access to the actors of all classes.
             if name in (ACTOR_STORE, *actors):
                 continue
-            remote = await server.object(name)
+            remote = await _when_up(partial(server.object, name))
             gateway.host(remote.stub, remote.interface.cls, name=name)
         print(f"The gateway is at http://{front.address}", flush=True)
         await front.answer()
+
+
+async def _when_up(ask: Callable[[], Awaitable[ResultT]]) -> ResultT:
+    """Repeat a request during an outage. After a power failure, the server may start last."""
+    reported = ""
+    while True:
+        try:
+            return await ask()
+        except TlsFailed:
+            raise
+        except _RETRIES.errors as error:
+            if reported != (reported := message_of(error)):
+                print(f"The gateway waits for its server: {reported}", file=sys.stderr)
+            await _RETRIES.asleep(error)
