@@ -20,5 +20,8 @@ EXACT_REMOVAL_LEVEL: Final = 3
 """From these rules on, `Coordination` can revoke a single grant, and deleting an actor also erases
 its failed call from the status."""
 
-LEVEL: Final = EXACT_REMOVAL_LEVEL
+EXACT_VALUES_LEVEL: Final = 4
+"""From these rules on, commands and queries encode values with `serialization.corrections`."""
+
+LEVEL: Final = EXACT_VALUES_LEVEL
 """The level of this program. Raise it if older programs would misunderstand a new feature."""

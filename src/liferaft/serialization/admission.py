@@ -48,9 +48,10 @@ _EXPONENT: Final = re.compile(
     rb"e(?<=[\d._\x80-\xbf]e)[-+_]*+(?:(?:\d|[\xd9-\xf0][\x80-\xbf]++)_*+){3}"
 )
 _UUID: Final = re.compile(rb"\xd9\x24[\da-f]{8}(?:-[\da-f]{4}){4}[\da-f]{8}")
-_SAMPLE_STEP: Final = 127
-_LONG_NUMBER: Final = re.compile(rb"[-+\d._e\x80-\xf0]{30}")
-"""Matches every 127th byte of a number that has nearly 4,000 digits, or more."""
+_IS_IN_NUMBER: Final = bytes(
+    chr(each) in "0123456789._" or not chr(each).isascii() for each in range(256)
+)
+_LONG_NUMBER: Final = b"\x01" * 3900
 
 
 class BeyondLimit(Mismatch):
@@ -77,9 +78,9 @@ def admit_on_node(decode: Callable[[DataT], ValueT], data: DataT) -> ValueT:
 
 def may_have_large_decimal(data: bytes) -> bool:
     """Return False if no string in MessagePack can be a `Decimal` beyond the limits."""
-    data = data.lower()
-    if _LONG_NUMBER.search(data[::_SAMPLE_STEP]):
+    if len(data) >= len(_LONG_NUMBER) and _LONG_NUMBER in data.translate(_IS_IN_NUMBER):
         return True
+    data = data.lower()
     # Every third UUID has a part such as 4e123.
     return bool(_EXPONENT.search(data) and _EXPONENT.search(_UUID.sub(b"", data)))
 

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from liferaft.serialization.errors import Mismatch
-from liferaft.serialization.nesting import JSON_STRING, NOT_CONTAINERS, SIZES, size_of_long_value
+from liferaft.serialization.nesting import NOT_CONTAINERS, SIZES, size_of_long_value
 
 ITEMS_MAX: Final = 12_000_000
 """The items of all lists, dicts and records. A full frame of floats has 7.5 million."""
@@ -57,8 +57,20 @@ def check_json_item_counts(data: bytes) -> None:
     if len(data) <= UNCOUNTED_BYTES_MAX or not _json_excess(len(data), data):
         return
     # The characters in strings were counted too.
-    if excess := _json_excess(len(data), JSON_STRING.sub(b"0", data)):
+    if excess := _json_excess(len(data), _without_strings(data)):
         raise excess
+
+
+def _without_strings(data: bytes) -> bytes:
+    """Return JSON without its strings. In one piece, millions of them would take GiB to remove."""
+    data = data.replace(b"\\\\", b"").replace(b'\\"', b"")
+    pieces = []
+    quotes = 0
+    for start in range(0, len(data), UNCOUNTED_BYTES_MAX):
+        parts = data[start : start + UNCOUNTED_BYTES_MAX].split(b'"')
+        pieces.append(b"".join(parts[quotes % 2 :: 2]))
+        quotes += len(parts) - 1
+    return b"".join(pieces)
 
 
 def _json_excess(size_bytes: int, text: bytes) -> Mismatch | None:
@@ -85,7 +97,7 @@ def _count(view: memoryview, *, steps: int) -> bool:
             if length >= _FLOATS_MIN and view[offset : offset + 1] == _FLOAT:
                 # Lists of floats are the most common large values, so skip them in one step.
                 end = offset + length * _FLOAT_BYTES
-                if bytes(view[offset:end:_FLOAT_BYTES]) == _FLOAT * length:
+                if bytes(view[offset:end])[::_FLOAT_BYTES] == _FLOAT * length:
                     offset = end
         if offset >= size_bytes:
             return True

@@ -37,7 +37,7 @@ _COUNTED_BYTES_MAX: Final = 2 * 1024
 _SAFE_RECURSION_LIMIT: Final = 10_000
 """Up to this limit, Python refuses deep JSON itself. Python 3.11 has crashed at 30,000 levels."""
 
-JSON_STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+_JSON_STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 _BRACKET_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NOT_BRACKETS: Final = bytes(sorted(set(range(256)) - set(b"[{]}")))
 
@@ -84,7 +84,7 @@ def check_json_depth(data: bytes) -> None:
     if min(len(data), sys.getrecursionlimit()) <= _SAFE_RECURSION_LIMIT:
         return
     # Each bracket outside of the strings becomes the signed byte 1 or -1.
-    steps = JSON_STRING.sub(b"", data).translate(_BRACKET_STEPS, _NOT_BRACKETS)
+    steps = _JSON_STRING.sub(b"", data).translate(_BRACKET_STEPS, _NOT_BRACKETS)
     if max(accumulate(memoryview(steps).cast("b")), default=0) > NESTING_MAX:
         raise RecursionError(f"it is nested more than {NESTING_MAX} deep")
 
