@@ -25,11 +25,12 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, TypeVarTuple
 import msgspec
 
 from liferaft.errors import UsageError
-from liferaft.levels import LEVEL, STRICT_LEVEL
+from liferaft.levels import EXACT_VALUES_LEVEL, LEVEL, STRICT_LEVEL
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.wakeups import Wakeups, named_keys
 from liferaft.rpc.context import replica
 from liferaft.rpc.schema.interface import QUERY
+from liferaft.serialization import corrections
 
 if TYPE_CHECKING:
     from liferaft.cluster.blobs.memory import BlobMemory
@@ -239,6 +240,9 @@ def has_rules_of(level: int) -> bool:
     """Return whether the running method has the rules of this level, or of a later one."""
     context = running.context
     return context is None or context.rules >= level
+
+
+corrections.conditions.append(lambda: has_rules_of(EXACT_VALUES_LEVEL))
 
 
 def shows_tracebacks() -> bool:
