@@ -186,7 +186,7 @@ class _Search:
             except Mismatch as error:
                 is_root = getattr(layout.cls, "__pydantic_root_model__", False)
                 found = _fields_of(error, (*at, "root") if is_root else at, str(error))
-                # The gaps cause errors of their own, at their places and in the values around them.
+                # A gap causes further errors, at its place and in the values around it.
                 self._add(f for f in found if not any(_overlap(f.loc, gap) for gap in gaps))
         self._gaps.append(at)
         return None
