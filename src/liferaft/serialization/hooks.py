@@ -66,7 +66,8 @@ def _model_hooks(model: Any) -> Iterator[object]:
     # The schema has the validators in the style of pydantic 1 only inside closures.
     declared = model.__pydantic_decorators__
     yield from (getattr(model, name) for name in declared.validators | declared.root_validators)
-    yield from (each.default_factory for each in model.__private_attributes__.values())
+    private = getattr(model, "__private_attributes__", {})  # `BaseModel` itself has none.
+    yield from (each.default_factory for each in private.values())
 
 
 def _attrs_functions(value: object) -> Iterator[object]:

@@ -83,6 +83,8 @@ def _check_one(converter: Converter, rules: StateRules) -> None:
 def _check_names(union: UnionConverter) -> None:
     """Refuse numbered tags: a further member could take the number of another, and its values."""
     for member in union.namesakes:
+        if all(each is member for each in union.namesakes if each.name == member.name):
+            continue  # The union names one record twice, with different metadata.
         # Scalars of one name, such as two `NewType`s of `str`, decode to the same values,
         # unless they have constraints.
         is_constrained = has_constraint(member.hint, CONSTRAINTS)
