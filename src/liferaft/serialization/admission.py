@@ -94,7 +94,7 @@ def check_counts(counts: Collection[object]) -> None:
     """Refuse a new `Counter` that Python cannot print, or whose `==` doubles with each level."""
     if is_admitting() and not _PLAIN_NUMBERS.issuperset(map(type, counts)):
         for each in counts:
-            if not isinstance(each, numbers.Number) or (type(each) is Decimal and each.is_nan()):
+            if (type(each) is Decimal and each.is_nan()) or not isinstance(each, numbers.Number):
                 raise BeyondLimit(_BAD_COUNTS)
 
 

@@ -94,7 +94,7 @@ def _count(view: memoryview, *, steps: int) -> bool:
             is_many = items > ITEMS_MAX or containers > CONTAINERS_MAX or empty > EMPTY_MAX
             if is_many and (excess := _excess(size_bytes, items, containers, empty)):
                 raise excess
-            if length >= _FLOATS_MIN and view[offset : offset + 1] == _FLOAT:
+            if length >= _FLOATS_MIN and bytes(view[offset : offset + 1]) == _FLOAT:
                 # Lists of floats are the most common large values, so skip them in one step.
                 end = offset + length * _FLOAT_BYTES
                 if bytes(view[offset:end])[::_FLOAT_BYTES] == _FLOAT * length:

@@ -105,7 +105,7 @@ def build(cls: type, items: Any, setting: Any) -> Any:
         raise ValueError(f"Expected the items of a `{cls.__name__}`, got `{type(items).__name__}`")
     if cls is defaultdict:
         return defaultdict(None if setting is None else _FACTORIES[setting], items)
-    if cls is Counter:
+    if cls is Counter and isinstance(items, dict):
         check_counts(items.values())
     if cls is not deque:
         return cls(items)
