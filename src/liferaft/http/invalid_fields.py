@@ -108,9 +108,11 @@ class _Search:
         if type(data) in converter.passthrough_types and not converter.needs_unpack:
             return data
         if isinstance(converter, UnionConverter):
-            converter = next((each for each in converter.children if _fits(each, data)), converter)
+            converter = next(
+                (each for each in converter.children if _has_form(each, data)), converter
+            )
         try:
-            if not _fits(converter, data):
+            if not _has_form(converter, data):
                 value = decode_json(self._decoder(converter), msgspec.json.encode(data))
                 return call_user_code(converter.unpack, value)
             if isinstance(converter, RecordConverter):
@@ -123,7 +125,7 @@ class _Search:
             return self._collection(converter, data, at)
         except (msgspec.ValidationError, Mismatch) as error:
             # The message for an enum or a class with a codec may quote the value.
-            is_quiet = not _fits(converter, data) and _has_secret(converter)
+            is_quiet = not _has_form(converter, data) and _has_secret(converter)
             text = "Invalid value" if is_quiet else str(error)
             self._add(_fields_of(error, at, text))
             self._gaps.append(at)
@@ -206,7 +208,7 @@ def _has_secret(converter: Converter) -> bool:
     return any(is_secret(typing.get_origin(e.hint) or e.hint) for e in reachable([converter]))
 
 
-def _fits(converter: Converter, data: Any) -> bool:
+def _has_form(converter: Converter, data: Any) -> bool:
     """Return whether JSON has the outer form of a record, a collection or a tagged value."""
     if isinstance(converter, TaggedConverter):
         is_pair = type(data) is dict and data.keys() == {"type", "value"}
