@@ -135,7 +135,7 @@ def check_round_trip(
         raise
 
 
-class _Comparison:
+class _Comparison(msgspec.Struct):
     """Compares one value that is sent with its copy.
 
     A hook may put a part of a record into a second attribute too. Comparing it in both places would
@@ -143,20 +143,19 @@ class _Comparison:
     unless `is_eq_quick`, it is asked only after a difference was found.
     """
 
-    def __init__(self, mode: Mode, *, is_eq_quick: bool) -> None:
-        self._mode = mode
-        self._is_eq_quick = is_eq_quick
-        self._is_unequal = False
-        """Whether the `==` of a model has confirmed a difference."""
-        self._equal: dict[tuple[int, int], object] = {}
-        """The equal pairs by their addresses, which stay in use for as long as they are here."""
+    mode: Mode
+    is_eq_quick: bool
+    is_unequal: bool = False
+    """Whether the `==` of a model has confirmed a difference."""
+    equal: dict[tuple[int, int], object] = {}
+    """The equal pairs by their addresses, which stay in use for as long as they are here."""
 
     def judge(self, cls: type, sent: Column, received: Column) -> Likeness:
         """Do for a column what `compare` does for a value."""
         is_flat = cls in (list, tuple) and BASIC.issuperset(map(type, chain.from_iterable(sent)))
         if is_flat or cls in BASIC or cls in TEXTUAL or is_model(cls):
             with contextlib.suppress(ValueError):  # A model may contain an array.
-                if (self._is_eq_quick or not is_model(cls)) and sent == received:
+                if (self.is_eq_quick or not is_model(cls)) and sent == received:
                     return Likeness.EQUAL
         # A hook may add the same global object to each record, and that object may be large.
         elif has_columns(cls) and codec_of(cls) is None and sent[0] is not received[0]:
@@ -174,12 +173,13 @@ class _Comparison:
             return  # A value with a custom codec may not support `==`.
         if arrays.is_array(sent):
             # A state keeps its stored fields, whatever a hook does.
-            is_checked = self._mode is not Mode.STATE and applies(Correction.EQUAL_ARRAYS)
+            is_checked = self.mode is not Mode.STATE and applies(Correction.EQUAL_ARRAYS)
             if is_checked and not _are_equal_arrays(sent, received):
                 raise Mismatch(_WOULD_CHANGE, path)
             return
         key = address_of(sent), address_of(received)
-        if key in self._equal or (self._is_eq_quick and _are_equal_models(sent, received)):
+        is_deferred = not self.is_eq_quick and is_model(cls) and _has_pydantics_eq(cls)
+        if key in self.equal or (not is_deferred and _are_equal_models(sent, received)):
             return
         parts = _parts_of(sent)
         received_parts = _parts_of(received)
@@ -194,12 +194,21 @@ class _Comparison:
                 if parts.get(step) is not missing:
                     other = received_parts.get(step, missing)
                     self.compare(parts.get(step, missing), other, path + step)
-        except Mismatch:
-            # The `==` of the innermost model may ignore the difference.
-            if self._is_eq_quick or self._is_unequal or not _are_equal_models(sent, received):
-                self._is_unequal |= is_model(cls)
+        except (ValueError, RecursionError):
+            # A dataclass may ignore a difference or a cycle, and so may the models around it. But if
+            # `==` has said no for an inner model, it would do so for each model directly around it.
+            self.is_unequal &= is_deferred or cls in _CONTAINERS
+            if not is_deferred or self.is_unequal:
                 raise
-        self._equal[key] = sent, received
+            self.is_unequal = True
+            if not _are_equal_models(sent, received):
+                raise
+            self.is_unequal = False
+        self.equal[key] = sent, received
+
+
+def _has_pydantics_eq(model: type) -> bool:
+    return model.__eq__.__module__.startswith("pydantic.")
 
 
 def _are_equal_models(sent: Any, received: Any) -> bool:

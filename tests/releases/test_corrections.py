@@ -1,0 +1,27 @@
+"""A log of 0.1.0 is replayed with the values that 0.1.0 changed. New commands keep theirs."""
+
+import pytest
+
+import liferaft
+from liferaft.node.local_cluster import free_addresses
+from tests.docs.pages import wait_until
+from tests.releases.installations import PRESENT, RUN_TIMEOUT, kill
+from tests.releases.programs.readings import Readings
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+
+def test_a_replay_keeps_the_arguments_of_its_timers(first, tmp_path):
+    (address,) = free_addresses(1)
+    options = "--id=n1", f"--peers=n1={address}", f"--data={tmp_path}", "--object=readings:Readings"
+
+    with first.node(*options) as old:
+        with liferaft.connect(Readings, address, timeout=RUN_TIMEOUT) as readings:
+            assert "[1.0]" == repr(readings.add())
+            before = readings.read()
+        kill(old)
+
+    with PRESENT.node(*options), liferaft.connect(Readings, address, timeout=RUN_TIMEOUT) as stub:
+        assert ["[1.0]", "[2.0]"] == before == stub.read()
+        assert wait_until(lambda: "[1]" == repr(stub.add()))
+        assert ["refused", "[1.0]"] == stub.read()[-2:]
