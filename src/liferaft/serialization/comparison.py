@@ -195,8 +195,8 @@ class _Comparison(msgspec.Struct):
                     other = received_parts.get(step, missing)
                     self.compare(parts.get(step, missing), other, path + step)
         except (ValueError, RecursionError):
-            # A dataclass may ignore a difference or a cycle, and so may the models around it. But if
-            # `==` has said no for an inner model, it would do so for each model directly around it.
+            # A dataclass may ignore a difference or a cycle, and so may the models around it. But
+            # after `==` has said no for one model, it would do so for those directly around it.
             self.is_unequal &= is_deferred or cls in _CONTAINERS
             if not is_deferred or self.is_unequal:
                 raise
