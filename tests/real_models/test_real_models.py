@@ -125,20 +125,20 @@ def gateway(cls: Any, values: list[Any]) -> None:
             app.host(stub, described)
             assert app.openapi()
             for each in values:
-                post(app, "add", {"item": set_fields_of(each)})
+                post(app, "add", {"item": set_fields_of(each, cls)})
             result = JsonCodec(list[cls]).decode(post(app, "every", {}))
 
     # JSON does not say which fields are set, so all fields of the nested models are.
     sent = exactly(values, with_set_fields=False)
     assert sent == exactly(instance.items, with_set_fields=False)
     assert sent == exactly(result, with_set_fields=False)
-    if issubclass(cls, pydantic.BaseModel):
+    if isinstance(values[0], pydantic.BaseModel):
         set_fields = [each.model_fields_set for each in instance.items]
         assert [each.model_fields_set for each in values] == set_fields
 
 
-def set_fields_of(value: Any) -> dict[str, Any]:
-    fields: dict[str, Any] = msgspec.json.decode(JsonCodec(type(value)).encode(value))
+def set_fields_of(value: Any, cls: Any) -> dict[str, Any]:
+    fields: dict[str, Any] = msgspec.json.decode(JsonCodec(cls).encode(value))
     if not isinstance(value, pydantic.BaseModel):
         return fields
     unset = type(value).model_fields.keys() - value.model_fields_set

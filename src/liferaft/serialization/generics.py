@@ -49,6 +49,7 @@ def hints_of(
     # Always pass local names for a function. Without them, `typing` returns the class that it once
     # found for a quoted name, even if the program has defined that class again.
     local = None
+    kept: tuple[Any, ...] = ()
     if not isinstance(annotated, type):
         variables = [
             *getattr(owner, "__type_params__", ()),
@@ -60,9 +61,11 @@ def hints_of(
             if isinstance(each, type) or is_alias(each)
         }
         local |= {each.__name__: each for each in (owner, *variables)}
+        # This alias has its own name in quotes, which a Struct of the parameters could not resolve.
+        kept = (getattr(sys.modules.get("pydantic.types"), "JsonValue", None),)
     try:
         hints = typing.get_type_hints(annotated, names, local, include_extras=True)
-        return {name: without_aliases(hint) for name, hint in hints.items()}
+        return {name: without_aliases(hint, kept) for name, hint in hints.items()}
     except NameError as error:
         raise NameError(
             f"{error}. liferaft reads annotations at run time: import the name outside of `if"
@@ -123,7 +126,7 @@ def loosened(hint: Any) -> Any:
 
 def with_defaults(hint: Any) -> Any:
     """Replace the unbound type variables of an annotation or a generic class by their defaults."""
-    variables = (hint,) if isinstance(hint, TypeVar) else getattr(hint, "__parameters__", ())
+    variables: Any = (hint,) if isinstance(hint, TypeVar) else getattr(hint, "__parameters__", ())
     if not variables or not all(map(_has_default, variables)):
         return hint
     if hasattr(hint, "__pydantic_generic_metadata__"):

@@ -29,7 +29,7 @@ class Tree(msgspec.Struct):
 
 class Unsure(msgspec.Struct):
     children: "dict[str, Unsure]"
-    lock: threading.Thread | None
+    lock: threading.Thread
 
 
 @pytest.mark.parametrize(

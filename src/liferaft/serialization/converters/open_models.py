@@ -10,7 +10,7 @@ from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.modes import Mode, UnknownFields
 from liferaft.serialization.non_finite import decode_json
 from liferaft.serialization.records.layout import Layout
-from liferaft.serialization.records.pydantic_models import EXTRA_FIELDS, names_by_alias
+from liferaft.serialization.records.pydantic_models import EXTRA_FIELDS
 
 _UNTYPED: Final = msgspec.json.Decoder()
 
@@ -26,6 +26,9 @@ class OpenModelConverter(RecordConverter):
     ) -> None:
         super().__init__(hint, mode, layout, unknown, adapt)
         self.is_native = False
+        declared = getattr(layout.cls, "model_fields", {})  # The copy of a model has no aliases.
+        aliases = {name: field.validation_alias for name, field in declared.items()}
+        self._names_by_alias = {each: name for name, each in aliases.items() if type(each) is str}
 
     def pack(self, value: Any) -> Any:
         struct = super().pack(value)
@@ -56,7 +59,7 @@ class OpenModelConverter(RecordConverter):
     def nested(self, items: dict[str, Any]) -> dict[str, Any]:
         """Move the extra fields of a JSON object into the field that the layout has for them."""
         extra = {name: each for name, each in items.items() if not self._is_field(name)}
-        for alias, name in names_by_alias(self.layout.cls).items():
+        for alias, name in self._names_by_alias.items():
             if alias in extra:  # The field would silently keep its default.
                 raise Mismatch(f"Expected the field's name `{name}`, got its alias", f".{alias}")
         return {name: items[name] for name in items if name not in extra} | {EXTRA_FIELDS: extra}

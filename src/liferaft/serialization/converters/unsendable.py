@@ -33,33 +33,36 @@ class UnsendableConverter(UnionConverter):
     def __init__(
         self, mode: Mode, members: Sequence[Converter], tags: TaggedStructs, error: UnsupportedType
     ) -> None:
-        self._classes = {typing.get_origin(each.hint) or each.hint for each in members}
+        self._sendable_classes = {typing.get_origin(each.hint) or each.hint for each in members}
         members = members or [ScalarConverter(NoneType, mode)]
-        hint = typing.Union[tuple(each.hint for each in members)]  # noqa: UP007 - of any length
+        hint: Any = typing.Union[tuple(each.hint for each in members)]  # noqa: UP007 - of any length
         super().__init__(hint, mode, members, tags)
         self._unknown_class = error.unknown_class
         self._reason = f"leave this field empty or at its default, because of its type. {error}"
-        if not self._classes:
+        # A union chooses its `pack` in its constructor, so a method could not override it.
+        self._pack_member = self.pack
+        self.pack = self._pack_or_refuse  # type: ignore[method-assign]
+        if not self._sendable_classes:
             self.passthrough_types = frozenset()
             self.needs_unpack = True
 
     def has_member_for(self, value: object) -> bool:
         """Return whether the class of a value is among those that can be sent."""
-        return type(value) in self._classes
+        return type(value) in self._sendable_classes
 
-    def pack(self, value: Any) -> Any:
+    def _pack_or_refuse(self, value: Any) -> Any:
         if self.has_member_for(value):
-            return super().pack(value)
+            return self._pack_member(value)
         # A member that only pydantic knows would accept the value, and change it.
-        if not self._classes or self._unknown_class in type(value).__mro__:
+        if not self._sendable_classes or self._unknown_class in type(value).__mro__:
             raise Mismatch(self._reason)
         try:
-            return super().pack(value)
+            return self._pack_member(value)
         except Mismatch as error:
             raise error if error.path else Mismatch(self._reason) from None
 
     def unpack(self, value: Any) -> Any:
-        if not self._classes:
+        if not self._sendable_classes:
             raise Mismatch(self._reason)
         return super().unpack(value)
 

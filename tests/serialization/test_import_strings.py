@@ -1,0 +1,177 @@
+"""pydantic's `ImportString` imports no name that came from the network, except in a replay."""
+
+import json
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeAlias
+
+import httpx
+import pydantic
+import pytest
+from typing_extensions import TypedDict
+
+import liferaft
+from liferaft.http import Gateway
+from liferaft.recipes.helpers.values import Values
+from liferaft.recipes.job_json import JSON_MARK
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.rpc.wire.codec import ArgumentsCodec
+from liferaft.serialization.errors import Mismatch
+from liferaft.serialization.messagepack import encode
+from liferaft.serialization.modes import Mode
+from liferaft.serialization.values import ValueCodec
+from liferaft.testing import LocalActors, SimulatedCluster
+from tests.replicated.commands import ALICE, Log, result_of
+
+MODULE = "a_plugin_of_this_test"
+NAME = f"{MODULE}.make"
+
+
+@pytest.fixture(autouse=True)
+def plugin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    (tmp_path / f"{MODULE}.py").write_text("def make(): ...")
+    monkeypatch.syspath_prepend(tmp_path)
+    yield
+    sys.modules.pop(MODULE, None)
+
+
+Bare: TypeAlias = pydantic.ImportString  # type: ignore[type-arg] # it has another schema
+
+
+class Plugin(pydantic.BaseModel):
+    factory: Bare | None = None
+
+
+class Typed(pydantic.BaseModel):
+    factory: pydantic.ImportString[Any]
+
+
+class Keys(TypedDict):
+    factory: pydantic.ImportString[Any]
+
+
+@dataclass
+class Part:
+    factory: Bare
+
+
+class Nested(pydantic.BaseModel):
+    keys: list[Keys] = []
+    part: Part | None = None
+    either: Plugin | dict[str, str] | None = None
+
+
+class Extras(pydantic.BaseModel, extra="allow"):
+    __pydantic_extra__: dict[str, Bare]
+
+
+class Plugins:
+    def __init__(self) -> None:
+        self.plugins: list[Plugin] = []
+
+    def add(self, plugin: Plugin) -> Plugin:
+        self.plugins.append(plugin)
+        return plugin
+
+
+CARRIERS = [
+    (Plugin, {"factory": NAME}),
+    (Typed, {"factory": NAME}),
+    (Nested, {"keys": [{"factory": NAME}]}),
+    (Nested, {"part": {"factory": NAME}}),
+    (Nested, {"either": {"type": "dict", "value": {"factory": NAME}}}),
+    (Extras, {"model_extra": {"factory": NAME}}),
+]
+
+
+@pytest.mark.parametrize(("cls", "fields"), CARRIERS)
+def test_a_new_call_is_refused(cls: Any, fields: object) -> None:
+    codec = ArgumentsCodec("add", ["plugin"], [cls])
+
+    with pytest.raises(liferaft.InvalidArgument, match="`ImportString` would run code"):
+        codec.admit(encode([fields]))
+    assert codec.needs_admission
+    assert MODULE not in sys.modules
+
+
+@pytest.mark.parametrize(("cls", "fields"), CARRIERS)
+@pytest.mark.parametrize("mode", [Mode.CALL, Mode.STORED_CALL])
+def test_a_result_or_a_mail_imports_nothing(cls: Any, fields: object, mode: Mode) -> None:
+    with pytest.raises(Mismatch, match="import it when this program starts"):
+        ValueCodec(cls, mode=mode).decode(encode(fields))
+    assert MODULE not in sys.modules
+
+
+@pytest.mark.parametrize("encoded", [encode, lambda job: JSON_MARK + json.dumps(job).encode()])
+def test_a_stored_job_opens_once_the_worker_has_imported_the_name(encoded: Any) -> None:
+    values: Values = Values(Plugin)
+    data = encoded({"factory": NAME})
+
+    with pytest.raises(liferaft.BadInput, match="import it when this program starts"):
+        values.decode(data, 1)
+    assert __import__(MODULE).make is values.decode(data, 1).factory
+
+
+def test_a_server_refuses_even_a_name_that_it_has_imported() -> None:
+    interface: Any = Plugins
+    with (
+        liferaft.serve(Plugins(), Plugins, "127.0.0.1:0") as server,
+        liferaft.connect(interface, server.address) as stub,
+    ):
+        assert Plugin() == stub.add(Plugin())
+        with pytest.raises(liferaft.InvalidArgument, match="`ImportString` would run code"):
+            stub.add(Plugin(factory="json.dumps"))
+
+
+def test_the_sender_of_a_mail_or_a_job_is_refused() -> None:
+    plugin = Plugin(factory="json.dumps")
+
+    with pytest.raises(liferaft.BadInput, match="`ImportString` would run code"):
+        Values[Plugin](Plugin).encode(plugin)
+    with LocalActors(Plugins), pytest.raises(liferaft.InvalidArgument, match="would run code"):
+        liferaft.Actors(Plugins)["one"].add(plugin)
+
+
+def test_a_leader_refuses_a_new_command() -> None:
+    async def add(cluster: SimulatedCluster) -> None:
+        stub: Any = cluster.stub(Plugins)
+        with pytest.raises(liferaft.InvalidArgument, match="`ImportString` would run code"):
+            await stub.add(Plugin(factory="json.dumps"))
+
+    with SimulatedCluster(Plugins, size=1) as cluster:
+        cluster.run(add(cluster))
+
+
+async def test_the_gateway_refuses_a_name() -> None:
+    gateway = Gateway()
+    gateway.host(Plugins(), Plugins)
+    body = {"plugin": {"factory": "json.dumps"}}
+
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(gateway)) as client:
+        response = await client.post("http://localhost/Plugins/add", json=body)
+    gateway.close()
+
+    assert 422 == response.status_code
+    assert "`ImportString` would run code" in response.text
+
+
+def test_a_replay_and_a_snapshot_still_import() -> None:
+    first, second, log = Plugins(), Plugins(), Log()
+    machine, restored = ReplicatedMachine({"Book": first}), ReplicatedMachine({"Book": second})
+    machine.apply(log.opening(ALICE))
+
+    result = result_of(machine.apply(log.call(ALICE, 1, "add", {"factory": NAME})))
+    parts = list(machine.snapshot([]))
+    del sys.modules[MODULE]
+    restored.prepare(parts).install()
+
+    assert {"factory": NAME} == result
+    assert sys.modules[MODULE].make is second.plugins[0].factory
+
+
+def test_the_program_itself_still_imports() -> None:
+    ValueCodec(Plugin)
+
+    assert Plugin(factory=NAME).factory is sys.modules[MODULE].make
