@@ -48,6 +48,8 @@ def check_type(root: Converter, rules: StateRules) -> None:
         except UnsupportedType as error:
             if converter in fields:
                 error.inside(*fields[converter])
+                if isinstance(converter, AnyConverter):
+                    error.reason += ". Or store the whole value in a field of a pydantic model"
             raise
         found += [child for child in converter.children if child not in found]
         if isinstance(converter, RecordConverter):
