@@ -17,6 +17,7 @@ from sqlalchemy.orm import registry
 import liferaft
 from liferaft.http import Gateway
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.values import JsonCodec, ValueCodec
 from liferaft.testing import LocalActors
 from tests.real_models.instances import chosen_classes, instances_of
@@ -186,7 +187,7 @@ REFUSALS = (
         ),
     ),
     Refusal(
-        "`LSPObject` is a plain class without fields, which needs a codec.",
+        "The values use an optional field of the plain class `LSPObject`, which needs a codec.",
         r"NotebookCell\.metadata: the type LSPObject cannot be sent",
         tuple(WAYS),
         ("lsprotocol.NotebookDocument", "lsprotocol.NotebookDocumentCellChangeStructure"),
@@ -214,7 +215,8 @@ def check(name: str, way: str) -> None:
     if refusal is None:
         WAYS[way](cls, values)
     else:
-        with pytest.raises(liferaft.LiferaftError, match=refusal.message):
+        # For the gateway, `set_fields_of` already finds a value that JSON cannot hold.
+        with pytest.raises((liferaft.LiferaftError, Mismatch), match=refusal.message):
             WAYS[way](cls, values)
 
 

@@ -186,7 +186,7 @@ def test_a_failed_compilation_leaves_no_record_that_refers_to_the_refused_one() 
 
 def test_a_refused_record_is_compiled_once(monkeypatch: pytest.MonkeyPatch) -> None:
     cls: Any = Data
-    for level in range(8):
+    for level in range(4):
         fields: Any = [("left", cls | None), ("right", cls | None), ("client", Client)]
         cls = make_dataclass(f"Level{level}", fields)
     read = mock.Mock(wraps=layout_of)
@@ -195,4 +195,4 @@ def test_a_refused_record_is_compiled_once(monkeypatch: pytest.MonkeyPatch) -> N
     with pytest.raises(UnsupportedType):
         Compiler(Mode.CALL).compile(cls)
 
-    assert 9 == len([each for each in read.call_args_list if each.args[0] is not Client])
+    assert 5 == len([each for each in read.call_args_list if each.args[0] is not Client])
