@@ -176,7 +176,7 @@ def test_a_failed_compilation_leaves_no_record_that_refers_to_the_refused_one() 
 
     with pytest.raises(UnsupportedType) as first:
         shared.compile(Session)
-    assert {} == shared.records
+    assert Session not in shared.records
     with pytest.raises(Mismatch, match=r"User\.session: Session\.client"):
         shared.compile(User).pack(User(Session(User(), Client())))
     with pytest.raises(UnsupportedType) as again:

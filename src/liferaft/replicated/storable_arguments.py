@@ -14,30 +14,33 @@ values can be wrong although they were decoded:
 
 import contextlib
 import enum
-from collections.abc import Collection
+import functools
+from collections.abc import Collection, Container
 from typing import Any
 
 from liferaft.serialization.custom import CODECS
 from liferaft.serialization.errors import UnsupportedType
-from liferaft.serialization.hooks import classes_in, hooks_of
+from liferaft.serialization.hooks import classes_in, hooks_of, schema_names
 from liferaft.serialization.records.classes import field_names
 from liferaft.serialization.stored.encoding_check import is_mutable
 from liferaft.serialization.stored.rules import ACTOR, REPLICATED
 from liferaft.serialization.stored.state_codec import StateCodec
-from liferaft.serialization.values import records_in
 
 
 class StoredTypes:
     """Those types of a state whose values can be wrong although they were decoded."""
 
     def __init__(self, state: Collection[StateCodec]) -> None:
-        self._classes = set(filter(_runs_user_code, classes_in(each.converter for each in state)))
+        classes = classes_in(each.converter for each in state)
+        models = schema_names(classes)
+        self._classes = {each for each in classes if _runs_user_code(each, models)}
+        self._may_share = functools.cache(_may_share)
         self._has_set = any(each.has_set() for each in state)
 
     def codec_to_check(self, hint: Any) -> StateCodec | None:
         """Return the codec that must accept each value of a parameter, if it needs a check."""
         if not self._classes and not self._has_set:
-            return None  # This saves compiling each parameter again when a node starts.
+            return None
         # A command may store a part of an argument whose whole type only an actor could store.
         for rules in (REPLICATED, ACTOR):
             with contextlib.suppress(UnsupportedType):
@@ -45,27 +48,28 @@ class StoredTypes:
                 break
         else:
             return None  # No state has this type, so the command has to convert the value.
-        shared = self._classes.intersection(classes_in([codec.converter]))
-        if any(_may_be_invalid(cls, hint) for cls in shared):
+        reach = codec.converter.reach
+        records = (each for each in reach.records if each.layout.cls in self._classes)
+        classes = self._classes.intersection(reach.origins)
+        if any(map(self._may_share, records)) or any(map(_may_be_invalid, classes)):
             return codec
         return codec if self._has_set and codec.has_set() else None
 
 
-def _runs_user_code(cls: type) -> bool:
+def _runs_user_code(cls: type, models: Container[str]) -> bool:
     if issubclass(cls, enum.Enum):
         return any("_missing_" in vars(base) for base in cls.__mro__ if base is not enum.Enum)
-    hooks = filter(None, hooks_of(cls, is_called=False))
+    hooks = filter(None, hooks_of(cls, is_called=False, apart=models))
     return not all(str(getattr(each, "__module__", "")).startswith("pydantic.") for each in hooks)
 
 
-def _may_be_invalid(cls: type, hint: Any) -> bool:
-    if issubclass(cls, enum.Enum) or cls in CODECS or getattr(cls, "__private_attributes__", None):
-        return True
-    fields = [
-        child
-        for record in records_in(hint)
-        if record.layout.cls is cls
-        for field, child in zip(record.layout.fields, record.children, strict=True)
-        if field.name in field_names(cls)  # The layout of a model also lists its unset fields.
-    ]
-    return any(map(is_mutable, classes_in(fields)))
+def _may_be_invalid(cls: type) -> bool:
+    has_private = bool(getattr(cls, "__private_attributes__", None))
+    return issubclass(cls, enum.Enum) or cls in CODECS or has_private
+
+
+def _may_share(record: Any) -> bool:
+    """Return whether the fields of a record's converter have a mutable part."""
+    names = field_names(record.layout.cls)  # The layout of a model also lists its unset fields.
+    pairs = zip(record.layout.fields, record.children, strict=True)
+    return any(map(is_mutable, classes_in(child for field, child in pairs if field.name in names)))

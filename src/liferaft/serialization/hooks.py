@@ -5,11 +5,11 @@ functions here read only what the libraries declare. They do not find a validato
 a closure, such as the function of an `annotated_types.Predicate`.
 """
 
-import typing
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
+from itertools import chain
 from typing import Any, Final
 
-from liferaft.serialization.converters.base import Converter, reachable
+from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.custom import CODECS
 from liferaft.serialization.records.classes import field_names
 from liferaft.serialization.records.pydantic_models import is_model, is_table
@@ -21,18 +21,18 @@ _VALIDATOR_KINDS: Final = ("no-info", "with-info")
 
 def classes_in(converters: Iterable[Converter]) -> list[type]:
     """Return the classes that some converters decode, at any depth, and also the generic ones."""
-    found = [typing.get_origin(each.hint) or each.hint for each in reachable(converters)]
-    return list(dict.fromkeys(each for each in found if isinstance(each, type)))
+    return list(dict.fromkeys(chain.from_iterable(each.reach.origins for each in converters)))
 
 
-def hooks_of(cls: Any, *, is_called: bool) -> Iterator[object]:
+def hooks_of(cls: Any, *, is_called: bool, apart: Container[str] = ()) -> Iterator[object]:
     """Yield the functions and classes that are called when an instance of a class is decoded.
 
     With `is_called`, also yield those that only a call of the class runs, because the decoder
     bypasses the `__init__` of dataclasses and attrs classes. The default factories of fields
-    are left out, because the sender runs those.
+    are left out, because the sender runs those. So are the nested models whose `schema_names` are
+    in `apart`: a caller that asks for each of many linked models must not get all for each.
     """
-    parts = list(_schema_parts(cls, is_called=is_called))
+    parts = list(_schema_parts(cls, apart, is_called=is_called))
     yield from (part["function"] for _, _, part in parts if part.get("type") in _VALIDATOR_KINDS)
     # pydantic also creates the records inside a model, if it gets their fields as dicts.
     for each in dict.fromkeys([cls, *(owner for owner, _, _ in parts)]):
@@ -47,15 +47,38 @@ def hooks_of(cls: Any, *, is_called: bool) -> Iterator[object]:
         yield codec.decode
 
 
-def varying_fields(cls: type, *, is_called: bool) -> Iterator[tuple[type, str]]:
+def varying_fields(
+    cls: type, *, is_called: bool, apart: Container[str] = ()
+) -> Iterator[tuple[type, str]]:
     """Yield the class and the name of each field for which pydantic itself reads a clock or a disk.
 
-    It does that for types such as `FutureDate` and `FilePath`. See `hooks_of` for `is_called`.
+    It does that for types such as `FutureDate` and `FilePath`. See `hooks_of` for the options.
     """
-    for owner, field, part in _schema_parts(cls, is_called=is_called):
+    for owner, field, part in _schema_parts(cls, apart, is_called=is_called):
         function = getattr(part.get("function"), "__qualname__", "")
         if type(part.get("now_op")) is str or function.startswith("PathType."):
             yield owner, field
+
+
+def schema_names(classes: Iterable[type]) -> frozenset[str]:
+    """Return the names by which pydantic's schemas refer to the models among these classes."""
+    return frozenset(
+        filter(None, (_name_of(_schema_of(each)) for each in classes if is_model(each)))
+    )
+
+
+def _schema_of(model: Any) -> Any:
+    model.model_rebuild(raise_errors=False)  # With a forward reference, it has no schema yet.
+    return model.__pydantic_core_schema__
+
+
+def _name_of(schema: Any) -> str | None:
+    match schema:
+        case dict({"type": "definitions", "schema": dict() as root}):
+            return _name_of(root)
+        case dict({"ref": str() as name} | {"schema_ref": str() as name}):
+            return name
+    return None
 
 
 def _model_hooks(model: Any) -> Iterator[object]:
@@ -83,17 +106,21 @@ def _attrs_functions(value: object) -> Iterator[object]:
         yield value
 
 
-def _schema_parts(cls: Any, *, is_called: bool) -> Iterator[tuple[type, str, dict[str, Any]]]:
+def _schema_parts(
+    cls: Any, apart: Container[str], *, is_called: bool
+) -> Iterator[tuple[type, str, dict[str, Any]]]:
     """Yield each dict in the pydantic schema of a class, after the class and field that have it."""
-    if is_model(cls):
-        cls.model_rebuild(raise_errors=False)  # With a forward reference, it has no schema yet.
-    elif not (is_called and hasattr(cls, "__pydantic_core_schema__")):
+    if not (is_model(cls) or (is_called and hasattr(cls, "__pydantic_core_schema__"))):
         return
-    waiting: list[tuple[type, str, Any]] = [(cls, "", cls.__pydantic_core_schema__)]
+    schema = _schema_of(cls) if is_model(cls) else cls.__pydantic_core_schema__
+    own_name = _name_of(schema)
+    waiting: list[tuple[type, str, Any]] = [(cls, "", schema)]
     for owner, field, part in waiting:
         if type(part) in (list, tuple):
             waiting += [(owner, field, each) for each in part]
         elif type(part) is dict:
+            if type(name := part.get("ref")) is str and name in apart and name != own_name:
+                continue
             yield owner, field, part
             waiting += _inner_parts(owner, field, part)
 

@@ -48,7 +48,7 @@ from liferaft.serialization.modes import Mode
 from liferaft.serialization.records.classes import is_record_or_enum, layout_of, record_fields
 from liferaft.serialization.standard_types import BASIC
 from liferaft.serialization.stored.encoding_check import EncodingCheck, is_mutable
-from liferaft.serialization.values import ValueCodec, records_in
+from liferaft.serialization.values import ValueCodec
 from liferaft.storage.fork import report_progress
 
 MEMORY_BYTES_MAX: Final = 128 * 1024 * 1024
@@ -195,7 +195,8 @@ def _needed_field(cls: type, name: str) -> ValueError:
 def _annotated_classes(state: ObjectState) -> Iterator[type]:
     for codec in state.codecs.values():
         yield from codec.classes
-        yield from (each.layout.cls for each in records_in(codec.hint))  # also the generic ones
+        records = codec.converter.reach.records  # These include the generic ones.
+        yield from (each.layout.cls for each in records)
 
 
 class MemoryBudget:

@@ -81,6 +81,7 @@ def _places(root: Converter) -> list[_Place]:
     """Return all places of a type. The first stands for the owner, and has the type as a part."""
     places = [_Place(root)]
     records: dict[tuple[Converter, Any], _Place] = {}
+    waiting: list[tuple[RecordConverter, Any]] = []  # A recursion could not follow a long chain.
 
     def record(converter: RecordConverter, model: Any) -> _Place:
         cls = converter.layout.cls
@@ -90,9 +91,7 @@ def _places(root: Converter) -> list[_Place]:
         if (converter, model) not in records:
             place = records[converter, model] = _Place(converter)
             places.append(place)
-            for each, child in zip(converter.layout.fields, converter.children, strict=True):
-                metadata = field_metadata(cls, each.name) if cls is model else ()
-                place.parts[f".{each.name}"] = members(child, model, metadata, has_limits=True)
+            waiting.append((converter, model))
         return records[converter, model]
 
     def members(
@@ -114,6 +113,11 @@ def _places(root: Converter) -> list[_Place]:
         return found
 
     places[0].parts[""] = members(root, None, (), has_limits=False)
+    for converter, model in waiting:
+        parts = records[converter, model].parts
+        for each, child in zip(converter.layout.fields, converter.children, strict=True):
+            metadata = field_metadata(model, each.name) if converter.layout.cls is model else ()
+            parts[f".{each.name}"] = members(child, model, metadata, has_limits=True)
     return places
 
 

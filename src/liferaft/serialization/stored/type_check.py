@@ -23,6 +23,7 @@ from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.records.classes import way_around
 from liferaft.serialization.records.pydantic_models import is_model
+from liferaft.serialization.sharing import shared
 from liferaft.serialization.stored.rules import StateRules
 
 _VIEWS_OF_BYTES: Final = (msgspec.Raw, msgspec.msgpack.Ext, memoryview)
@@ -30,13 +31,16 @@ _VIEWS_OF_BYTES: Final = (msgspec.Raw, msgspec.msgpack.Ext, memoryview)
 
 def check_type(root: Converter, rules: StateRules) -> None:
     """Raise `UnsupportedType` if a state must not have the type of this converter."""
+    # The attributes and arguments of a class mostly lead to the same records.
+    accepted = shared().get((check_type, rules), set[Converter])
     containers = [
-        each for each in reachable([root]) if isinstance(each, StandardContainerConverter)
+        each for each in reachable([root], accepted) if isinstance(each, StandardContainerConverter)
     ]
     for container in containers:
         if container.cls is defaultdict and not rules.allows_defaultdict:
             raise _defaultdict_error(root, container)
     found = [root, *containers]  # The items of a container are also checked inside a model.
+    seen = set(found)
     # The innermost field that contains each converter, and the advice for its record.
     fields: dict[Converter, tuple[str, str]] = {}
     for converter in found:
@@ -51,13 +55,15 @@ def check_type(root: Converter, rules: StateRules) -> None:
                 if isinstance(converter, AnyConverter):
                     error.reason += ". Or store the whole value in a field of a pydantic model"
             raise
-        found += [child for child in converter.children if child not in found]
+        found += [each for each in converter.children if each not in seen and each not in accepted]
+        seen.update(converter.children)
         if isinstance(converter, RecordConverter):
             advice = way_around(converter.hint, Mode.STATE)
             names = [(f"{converter.name}.{each.name}", advice) for each in converter.layout.fields]
             fields.update(zip(converter.children, names, strict=True))
         elif converter in fields:
             fields.update(dict.fromkeys(converter.children, fields[converter]))
+    accepted.update(found)
 
 
 def _defaultdict_error(root: Converter, container: Converter) -> UnsupportedType:

@@ -1,0 +1,79 @@
+"""`Catalog`: reflects each record and enum once, for all signatures of an interface."""
+
+import functools
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+from msgspec import inspect as types
+
+from liferaft.serialization.generics import class_name
+from liferaft.serialization.modes import Mode
+from liferaft.serialization.values import PublicTypes
+
+
+class RecordName(types.Type):
+    """Stands for a record class in a reflected type. `Catalog.entry` has its fields."""
+
+    cls: Any
+
+
+class Entry:
+    """A record or an enum, as msgspec reflects it."""
+
+    def __init__(self, cls: Any) -> None:
+        self.name: Final = class_name(cls)
+        self.info: Final = _reflect(cls, expands_record=True)
+        self.named: Final = tuple(dict.fromkeys(_named_in(getattr(self.info, "fields", ()))))
+        """The records and enums in its fields, in their order."""
+        self.definitions: Final[dict[tuple[str, ...], Any]] = {}
+        """Its descriptions, by the keys of the `named` classes. A key depends on the method if
+        two classes have the same name."""
+
+
+class Catalog:
+    """The public wire types of annotations, and the reflected classes in them."""
+
+    def __init__(self) -> None:
+        self.public: Final = PublicTypes(Mode.DESCRIPTION)
+        self.entry: Final = functools.cache(Entry)
+
+    def reflect(self, hint: Any) -> types.Type:
+        """Return the reflected wire type of an annotation, with a `RecordName` for each record."""
+        public = self.public.of(hint)
+        msgspec.msgpack.Decoder(public)  # It refuses a constraint on the wrong type, for example.
+        return _reflect(public, expands_record=False)
+
+
+class _NamesOfRecords:
+    """Replaces the cache of msgspec's translator, and claims to have each record but the first."""
+
+    def __init__(self, *, expands_record: bool) -> None:
+        self._expands_record = expands_record
+
+    def __contains__(self, _cls: object) -> bool:
+        return not self._expands_record
+
+    def __setitem__(self, _cls: object, _info: object) -> None:
+        self._expands_record = False
+
+    def __getitem__(self, cls: object) -> RecordName:
+        return RecordName(cls)
+
+
+def _reflect(hint: Any, *, expands_record: bool) -> types.Type:
+    # The public `type_info` would reflect all records that the type leads to, in each call.
+    translator: Any = types._Translator(())  # type: ignore[no-untyped-call]  # noqa: SLF001
+    translator.cache = _NamesOfRecords(expands_record=expands_record)
+    info: types.Type = translator.translate(hint)
+    return info
+
+
+def _named_in(part: object) -> Iterator[Any]:
+    if isinstance(part, RecordName | types.EnumType):
+        yield part.cls
+    elif isinstance(part, types.Field):
+        yield from _named_in(part.type)
+    elif isinstance(part, types.Type | tuple):
+        for each in part if isinstance(part, tuple) else msgspec.structs.astuple(part):
+            yield from _named_in(each)
