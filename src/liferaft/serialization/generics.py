@@ -58,7 +58,8 @@ def hints_of(
         local = {
             name: each
             for name, each in vars(owner).items()
-            if isinstance(each, type) or is_alias(each)
+            # Most members are methods, and this runs for each of them.
+            if type(each) is not types.FunctionType and (isinstance(each, type) or is_alias(each))
         }
         local |= {each.__name__: each for each in (owner, *variables)}
         # This alias has its own name in quotes, which a Struct of the parameters could not resolve.
