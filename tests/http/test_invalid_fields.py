@@ -18,11 +18,11 @@ from pydantic import Field, PositiveInt, Secret, SecretStr
 import liferaft
 from liferaft.actors.classes import ActorClass
 from liferaft.http import Gateway
-from liferaft.http.invalid_fields import FIELDS_MAX, invalid_fields_in
 from liferaft.rpc.schema.compatibility import encoded_description
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.schema.redaction import describe_for
 from liferaft.rpc.server.directory import read_description
+from liferaft.serialization.invalid_fields import FIELDS_MAX, invalid_fields_in
 from tests.actors.harness import simulated
 from tests.http.test_gateway import client_of
 from tools.memory_network import MemoryNetwork

@@ -9,7 +9,6 @@ The package needs `liferaft[http]`.
     actor_route     ActorRoute: a method of actors, called by key or sent as a message
     idempotency     executes a repeated request once, with a session of the cluster
     problems        exceptions as error responses (RFC 9457)
-    invalid_fields  finds each invalid field of a request, for the status 422
     media_types     the types of the files of the dashboard and the playground
     openapi         the OpenAPI 3.1 document
     dashboard       Dashboard: the operator's web page, another ASGI app

@@ -1,8 +1,8 @@
 """The MessagePack encoder and decoders, and the extensions for types that MessagePack lacks."""
 
 import enum
-import os
 import threading
+import uuid
 from collections import deque
 from typing import Any, Final
 
@@ -32,7 +32,7 @@ StandardName: Final[Any] = enum.Enum(  # type: ignore[misc] # the members are co
 
 _STANDARD_NAMES: Final = {each.value.data: each for each in StandardName}
 
-PLACEHOLDER: Final = Ext(TYPE_EXTENSION, os.urandom(16))
+PLACEHOLDER: Final = Ext(TYPE_EXTENSION, uuid.uuid4().bytes)
 """Where the wire type is `Any`, a copying decoder replaces this by the next of `set_aside.parts`.
 It never leaves the process, and is random so that no peer can send it."""
 

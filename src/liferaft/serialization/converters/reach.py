@@ -7,10 +7,10 @@ converters that contain each other have the same facts.
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, NamedTuple, get_origin
+from typing import Any, NamedTuple, TypeAlias, get_origin
 
-if TYPE_CHECKING:
-    from liferaft.serialization.converters.base import Converter
+Converter: TypeAlias = Any
+"""The class of `base`, which imports this module."""
 
 
 class Reach(NamedTuple):
@@ -41,7 +41,7 @@ class Reach(NamedTuple):
         return any(issubclass(each, kinds) for each in self.kinds)
 
 
-def components(root: "Converter") -> Iterator[list["Converter"]]:
+def components(root: Converter) -> Iterator[list[Converter]]:
     """Yield the components that have no `Reach` yet, each after those that it leads to.
 
     The caller must set the `Reach` of each. This is Gabow's path-based algorithm. It does not
@@ -69,12 +69,12 @@ def components(root: "Converter") -> Iterator[list["Converter"]]:
             path.append((child, iter(child.children)))
 
 
-def reach_of(component: Sequence["Converter"]) -> Reach:
+def reach_of(component: Sequence[Converter]) -> Reach:
     """Return the facts about a component, from its own and from those of its children."""
     children = [child.known_reach for each in component for child in each.children]
     below = [each for each in children if each is not None]
     is_cycle = len(below) < len(children)
-    parts: list[Converter | Reach] = [*component, *below]
+    parts = [*component, *below]
     origins = [get_origin(each.hint) or each.hint for each in component]
     return Reach(
         kinds=frozenset(map(type, component)).union(*(each.kinds for each in below)),
