@@ -1,6 +1,5 @@
 """The extra fields of a pydantic model stand beside the others in the gateway's JSON."""
 
-import math
 from typing import Any
 
 import httpx
@@ -87,10 +86,9 @@ def test_an_extra_field_does_not_stand_in_for_a_declared_one() -> None:
     assert b'{"sender":"Ann","weight":0}' == JsonCodec(Letter, mode=Mode.RESPONSE).encode(letter)
 
 
-def test_an_infinity_arrives_in_such_a_model_and_beside_it() -> None:
-    number, letter = JsonCodec(tuple[float, Letter]).decode('["inf", {"weight": "inf", "a": 0.5}]')
-
-    assert (math.inf, math.inf, {"a": 0.5}) == (number, letter.weight, letter.model_extra)
+def test_the_key_of_the_former_gateway_is_refused() -> None:
+    with pytest.raises(Mismatch, match="extra fields beside the others"):
+        JsonCodec(Letter).decode('{"model_extra": {"color": "red"}}')
 
 
 def test_a_stored_job_keeps_its_form() -> None:

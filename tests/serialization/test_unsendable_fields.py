@@ -12,8 +12,12 @@ import msgspec
 import pydantic
 import pytest
 
+import liferaft
+from liferaft.replicated.versions.fingerprint import class_fingerprint
+from liferaft.rpc.schema import interface
 from liferaft.serialization import compiler
 from liferaft.serialization.compiler import Compiler
+from liferaft.serialization.custom import CODECS, CustomCodec
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
@@ -22,6 +26,7 @@ from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import REPLICATED
 from liferaft.serialization.stored.state_codec import StateCodec
 from liferaft.serialization.values import JsonCodec, ValueCodec
+from liferaft.testing import ManualClock
 from tests.http.test_described_records import gateway_for, post, with_class_or_description
 
 
@@ -196,3 +201,32 @@ def test_a_refused_record_is_compiled_once(monkeypatch: pytest.MonkeyPatch) -> N
         Compiler(Mode.CALL).compile(cls)
 
     assert 5 == len([each for each in read.call_args_list if each.args[0] is not Client])
+
+
+class Inbox:
+    last: Data | None = None
+
+    def put(self, data: Data) -> None:
+        self.last = data
+
+
+class Connecting(Inbox):
+    def connect(self) -> None:
+        self.last = Data("tea", Client())
+
+
+def test_a_node_without_a_codec_has_other_code_than_one_with_it() -> None:
+    without_codec = class_fingerprint(Inbox)
+    with mock.patch.dict(CODECS, {Client: CustomCodec(Client, str, lambda _: Client())}):
+        interface._reflect.cache_clear()
+        with_codec = class_fingerprint(Inbox)
+    interface._reflect.cache_clear()
+
+    assert without_codec != with_codec
+
+
+def test_a_replicated_class_is_refused_only_if_its_commands_use_the_type() -> None:
+    ManualClock(Inbox())
+
+    with pytest.raises(liferaft.ConfigurationError, match=r"Data\.client.*liferaft\.codec"):
+        ManualClock(Connecting())

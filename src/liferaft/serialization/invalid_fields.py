@@ -30,9 +30,8 @@ from liferaft.serialization.converters.unions import TaggedConverter, UnionConve
 from liferaft.serialization.errors import Mismatch, call_user_code
 from liferaft.serialization.hiding import MASK, is_secret
 from liferaft.serialization.nesting import check_json_depth
-from liferaft.serialization.non_finite import decode_json
 from liferaft.serialization.notes import COPIED_NOTES, Notes
-from liferaft.serialization.records.pydantic_models import is_model
+from liferaft.serialization.records.pydantic_models import EXTRA_FIELDS, is_model
 
 Location: TypeAlias = tuple[str | int, ...]
 
@@ -113,7 +112,7 @@ class _Search:
             )
         try:
             if not _has_form(converter, data):
-                value = decode_json(self._decoder(converter), msgspec.json.encode(data))
+                value = self._decoder(converter).decode(msgspec.json.encode(data))
                 return call_user_code(converter.unpack, value)
             if isinstance(converter, RecordConverter):
                 return self._record(converter, data, at)
@@ -167,7 +166,9 @@ class _Search:
         start = len(self._gaps)
         values = {}
         for field, key, child in zip(layout.fields, keys, converter.children, strict=True):
-            if key in data:
+            if key == EXTRA_FIELDS and isinstance(converter, OpenModelConverter):
+                values[field.name] = self.convert(child, data[key], at)  # They stand beside these.
+            elif key in data:
                 value = self.convert(child, data[key], (*at, key))
                 if self._gaps[-1:] != [(*at, key)]:
                     values[field.name] = value

@@ -45,7 +45,9 @@ from typing import Final, NamedTuple
 
 from liferaft.errors import InterfaceError
 from liferaft.replicated.interface import replicated_interface
+from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.serialization.hooks import classes_in
+from liferaft.serialization.values import unsendable_fields
 
 FINGERPRINT_BYTES: Final = 8
 """The size of a fingerprint. With 64 bits, a code change has a 1 in 2^64 chance of being missed."""
@@ -77,21 +79,34 @@ def walk_of(cls: type) -> "Walk":
     return Walk(cls, argument_classes(cls))
 
 
-def argument_classes(cls: type) -> list[type]:
-    """Return the classes that a node decodes for the commands of a class, at any depth."""
+def _commands_of(cls: type) -> list[MethodSignature]:
     try:
         methods = replicated_interface(cls).methods.values()
     except InterfaceError:
         return []  # `check_code` refuses the class with this error.
-    commands = [each for each in methods if not each.is_query]
+    return [each for each in methods if not each.is_query]
+
+
+def argument_classes(cls: type) -> list[type]:
+    """Return the classes that a node decodes for the commands of a class, at any depth."""
     return classes_in(
-        each for command in commands for each in command.arguments.converters.values()
+        each for command in _commands_of(cls) for each in command.arguments.converters.values()
     )
 
 
 def class_fingerprint(cls: type) -> str:
     """Return the fingerprint of one class, as hexadecimal digits."""
-    return _digest(_name_and_version(cls)) if is_recipe(cls) else walk_of(cls).fingerprint
+    if is_recipe(cls):
+        return _digest(_name_and_version(cls))
+    # A node that lacks a codec accepts an optional field of that type, and refuses its values. So
+    # it must not replay the commands of a node that had the codec.
+    refusing = unsendable_fields(
+        each
+        for command in _commands_of(cls)
+        for each in (*command.arguments.converters.values(), command.result.converter)
+    )
+    fingerprint = walk_of(cls).fingerprint
+    return _digest(" ".join([fingerprint, *sorted(refusing)])) if refusing else fingerprint
 
 
 def is_recipe(found: object) -> bool:

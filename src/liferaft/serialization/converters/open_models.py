@@ -8,7 +8,6 @@ import msgspec
 from liferaft.serialization.converters.records import Adapt, RecordConverter
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.modes import Mode, UnknownFields
-from liferaft.serialization.non_finite import decode_json
 from liferaft.serialization.records.layout import Layout
 from liferaft.serialization.records.pydantic_models import EXTRA_FIELDS
 
@@ -45,7 +44,7 @@ class OpenModelConverter(RecordConverter):
         for name, raw in value.items():
             decoder = self._decoders[name] if self._is_field(name) else _UNTYPED
             try:
-                items[name] = decode_json(decoder, raw)
+                items[name] = decoder.decode(raw)
             except msgspec.ValidationError as error:
                 reason, _, path = str(error).partition(" - at `$")
                 raise Mismatch(reason, f".{name}{path.removesuffix('`')}") from error
@@ -59,6 +58,9 @@ class OpenModelConverter(RecordConverter):
     def nested(self, items: dict[str, Any]) -> dict[str, Any]:
         """Move the extra fields of a JSON object into the field that the layout has for them."""
         extra = {name: each for name, each in items.items() if not self._is_field(name)}
+        if EXTRA_FIELDS in extra:
+            # A client of 0.1.0's gateway would otherwise get one extra field with this name.
+            raise Mismatch("Expected the extra fields beside the others", f".{EXTRA_FIELDS}")
         for alias, name in self._names_by_alias.items():
             if alias in extra:  # The field would silently keep its default.
                 raise Mismatch(f"Expected the field's name `{name}`, got its alias", f".{alias}")

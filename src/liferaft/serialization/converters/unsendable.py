@@ -37,7 +37,7 @@ class UnsendableConverter(UnionConverter):
         members = members or [ScalarConverter(NoneType, mode)]
         hint: Any = typing.Union[tuple(each.hint for each in members)]  # noqa: UP007 - of any length
         super().__init__(hint, mode, members, tags)
-        self._unknown_class = error.unknown_class
+        self.error = error
         self._reason = f"leave this field empty or at its default, because of its type. {error}"
         # A union chooses its `pack` in its constructor, so a method could not override it.
         self._pack_member = self.pack
@@ -54,7 +54,7 @@ class UnsendableConverter(UnionConverter):
         if self.has_member_for(value):
             return self._pack_member(value)
         # A member that only pydantic knows would accept the value, and change it.
-        if not self._sendable_classes or self._unknown_class in type(value).__mro__:
+        if not self._sendable_classes or self.error.unknown_class in type(value).__mro__:
             raise Mismatch(self._reason)
         try:
             return self._pack_member(value)
