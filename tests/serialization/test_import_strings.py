@@ -17,6 +17,7 @@ from liferaft.http import Gateway
 from liferaft.recipes.helpers.values import Values
 from liferaft.recipes.job_json import JSON_MARK
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.timers import Timers
 from liferaft.rpc.wire.codec import ArgumentsCodec
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
@@ -169,6 +170,13 @@ def test_a_replay_and_a_snapshot_still_import() -> None:
 
     assert {"factory": NAME} == result
     assert sys.modules[MODULE].make is second.plugins[0].factory
+
+
+def test_a_pending_timer_still_imports() -> None:
+    timers = Timers({"Book": Plugins()})
+    call = ("Book", "add", encode({"plugin": {"factory": NAME}}))
+
+    assert 1 == len(timers.restored([(0, call, ())], {}).pending)
 
 
 def test_the_program_itself_still_imports() -> None:

@@ -12,7 +12,8 @@ model. It has no hook for that, so `guarded` wraps the function with which it im
 import functools
 import sys
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final
 
@@ -24,6 +25,16 @@ is_from_log: Final = ContextVar("liferaft_is_from_log", default=False)
 _is_decoding: Final = ContextVar("liferaft_is_decoding", default=False)
 _WITHOUT_IMPORTS: Final = weakref.WeakSet[type]()
 """Each model's schema has all models below it, so searching them again would be quadratic."""
+
+
+@contextmanager
+def reading_stored_calls() -> Iterator[None]:
+    """Let the values in a snapshot import their names, as they did in the log."""
+    token = is_from_log.set(True)
+    try:
+        yield
+    finally:
+        is_from_log.reset(token)
 
 
 def imports_names(schema: Any) -> bool:
