@@ -19,7 +19,7 @@ from starlette.applications import Starlette
 from starlette.routing import Mount
 
 import liferaft
-from liferaft.errors import ConfigurationError, InterfaceError, Overloaded
+from liferaft.errors import ConfigurationError, InterfaceError, Overloaded, TlsFailed
 from liferaft.http.gateway import Gateway
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.rpc.modules import module_of
@@ -559,3 +559,19 @@ def test_unsuitable_objects_and_names_are_refused(gateway: Gateway) -> None:
         gateway.host(TodoList(), Todo, name="{a:b}")
     with pytest.raises(InterfaceError, match="is missing"):
         gateway.host(object(), Todo, name="other")
+
+
+@pytest.mark.parametrize("error", [liferaft.Unreachable, TlsFailed])
+async def test_a_local_method_that_reaches_no_server_is_not_to_be_repeated(error) -> None:
+    class Shop:
+        async def order(self) -> None:
+            raise error("the warehouse is down")
+
+    app = Gateway()
+    app.host(Shop(), Shop)
+    async with client_of(app) as client:
+        answer = await client.post("/Shop/order")
+    app.close()
+
+    assert 502 == answer.status_code
+    assert "Retry-After" not in answer.headers
