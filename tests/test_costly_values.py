@@ -5,10 +5,12 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import httpx
 import msgspec
+import pydantic
 import pytest
 from msgspec.msgpack import Ext
 
@@ -19,6 +21,7 @@ from liferaft.actors.store import ActorStore
 from liferaft.errors import BadInput, InvalidArgument, ProtocolError
 from liferaft.http.gateway import Gateway
 from liferaft.recipes.helpers.values import Values
+from liferaft.recipes.job_json import JSON_MARK
 from liferaft.recipes.queue import JobQueue
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
@@ -57,6 +60,11 @@ class Tool:
     @liferaft.oneway
     def tell(self, data: Any) -> None: ...
 
+    @liferaft.oneway
+    def tell_rows(self, rows: list[dict[str, int]]) -> None: ...
+
+    def upload_counts(self, items: Iterator[Counter]) -> None: ...
+
     def call_back(self, function: Callable[[Any], None], is_empty: bool) -> str:
         try:
             function(EMPTY if is_empty else NESTED)
@@ -89,6 +97,12 @@ def test_a_served_object_refuses_it_on_each_path(tool, value, reason):
     assert tool.result(value is EMPTY) == value
 
 
+@pytest.mark.slow
+def test_a_one_way_call_without_any_has_the_limits_on_items(tool):
+    with pytest.raises(InvalidArgument, match="empty dicts"):
+        tool.tell_rows(EMPTY)
+
+
 def test_a_line_refuses_it_too(tool):
     for _ in range(50):
         tool.note(1)
@@ -113,14 +127,15 @@ def test_a_chunk_has_a_limited_number_of_items():
         ("tally", b'{"counts": {"a": [1]}}', COUNTS),
         ("note", b'{"data": [' + b"{}," * 500_000 + b"{}]}", "empty dicts"),
         ("upload", b"{}\n" * 500_000, "empty dicts"),
+        ("upload_counts", b'{"a": [1]}\n', COUNTS),
     ],
-    ids=["counts", "empty", "lines"],
+    ids=["counts", "empty", "lines", "counts in lines"],
 )
 def test_the_gateway_refuses_it(path, body, reason):
     async def post():
         async with httpx.AsyncClient(transport=httpx.ASGITransport(gateway)) as client:
             headers = {
-                "content-type": "application/x-ndjson" if path == "upload" else "application/json"
+                "content-type": "application/x-ndjson" if "upload" in path else "application/json"
             }
             return await client.post(f"http://localhost/Tool/{path}", content=body, headers=headers)
 
@@ -194,6 +209,67 @@ def test_a_node_refuses_it_before_the_log():
         assert cluster.replica("n1").count == 3
 
 
+class Prices(pydantic.BaseModel, extra="allow"):
+    __pydantic_extra__: dict[str, Decimal]
+
+
+class Price(pydantic.BaseModel):
+    amount: Decimal
+
+
+class Offer(pydantic.BaseModel):
+    price: Price | dict[str, str] = pydantic.Field(union_mode="left_to_right")
+
+
+@dataclass
+class Receipt:
+    amount: Decimal
+    path: str
+
+    def __post_init__(self) -> None:
+        if not self.path:
+            raise MemoryError
+        Path(self.path).write_text("paid")
+
+
+class Shop:
+    def list_prices(self, prices: Prices) -> None: ...
+
+    def offer(self, offer: Offer) -> None: ...
+
+    def file(self, receipt: Receipt) -> None: ...
+
+
+def check_command(method, argument):
+    ReplicatedObject("Shop", Shop()).check_new_command(method, msgspec.Raw(encode([argument])))
+
+
+@pytest.mark.parametrize(
+    ("method", "model_with"),
+    [
+        ("list_prices", lambda text: {"model_extra": {"tea": text}}),
+        ("offer", lambda text: {"price": {"type": "dict", "value": {"amount": text}}}),
+    ],
+)
+def test_a_node_limits_a_decimal_that_pydantic_builds(method, model_with):
+    check_command(method, model_with("1e300"))
+
+    with pytest.raises(InvalidArgument, match=r"exponent.*Nothing was executed"):
+        check_command(method, model_with("1e999999"))
+
+
+def test_a_hook_does_no_io_while_the_leader_checks_a_command(tmp_path):
+    with pytest.raises(InvalidArgument, match="was not executed"):
+        check_command("file", {"amount": "1e300", "path": str(tmp_path / "receipt")})
+
+    assert not (tmp_path / "receipt").exists()
+
+
+def test_a_command_that_the_leader_lacks_the_memory_to_check_is_refused():
+    with pytest.raises(InvalidArgument, match="was not executed: MemoryError"):
+        check_command("file", {"amount": "1e300", "path": ""})
+
+
 def test_the_manual_clock_refuses_a_command_too():
     with pytest.raises(InvalidArgument, match="exponent"):
         ManualClock(Book()).stub.pay(HUGE)
@@ -260,6 +336,8 @@ def test_the_leader_refuses_a_forged_job():
         queue = cluster.stub(JobQueue)
         cluster.run(queue.put("q", forged(Counter("ab"))))
         cluster.run(queue.put("q", forged(forged(NESTED))))  # Its value is `bytes`.
+        # As MessagePack, this JSON would be the start of a huge array.
+        cluster.run(queue.put("q", JSON_MARK + msgspec.json.encode("\u0750" * 127_500)))
 
         with pytest.raises(InvalidArgument, match=COUNTS):
             cluster.run(queue.put("q", forged(NESTED)))

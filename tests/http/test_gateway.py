@@ -21,6 +21,8 @@ from starlette.routing import Mount
 import liferaft
 from liferaft.errors import ConfigurationError, InterfaceError, Overloaded, TlsFailed
 from liferaft.http.gateway import Gateway
+from liferaft.http.problems import STUB_STATUSES, problem_of
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tests.rpc.modules import module_of
 from tests.rpc.schema.test_compatibility import with_type
@@ -575,3 +577,9 @@ async def test_a_local_method_that_reaches_no_server_is_not_to_be_repeated(error
 
     assert 502 == answer.status_code
     assert "Retry-After" not in answer.headers
+
+
+def test_a_failed_handshake_of_a_stub_is_not_to_be_repeated() -> None:
+    method = Interface.of(Todo).methods["get"]
+
+    assert 502 == problem_of(TlsFailed("an expired certificate"), method, STUB_STATUSES).status

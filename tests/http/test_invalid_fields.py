@@ -22,7 +22,8 @@ from liferaft.rpc.schema.compatibility import encoded_description
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.schema.redaction import describe_for
 from liferaft.rpc.server.directory import read_description
-from liferaft.serialization.invalid_fields import FIELDS_MAX, invalid_fields_in
+from liferaft.serialization.invalid_fields import FIELDS_MAX, invalid_fields, invalid_fields_in
+from liferaft.serialization.values import JsonCodec
 from tests.actors.harness import simulated
 from tests.http.test_gateway import client_of
 from tools.memory_network import MemoryNetwork
@@ -314,3 +315,13 @@ def test_a_client_gets_no_notes_of_classes_that_it_may_not_use():
 
     assert "postal code" in text
     assert "passport" not in text
+
+
+def test_an_invalid_extra_field_is_reported_at_its_own_place():
+    class Stock(pydantic.BaseModel, extra="allow"):
+        __pydantic_extra__: dict[str, int]
+
+    documents = [(("a",), b'{"tea": "much"}'), (("b",), b'{"tea": 1e999}')]
+    fields = invalid_fields(JsonCodec(Stock).converter, documents)
+
+    assert [("a", "tea"), ("b", "tea")] == [each.loc for each in fields]

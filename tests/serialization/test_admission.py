@@ -19,9 +19,10 @@ from liferaft.serialization import item_counts
 from liferaft.serialization.admission import check_carried, may_have_large_decimal
 from liferaft.serialization.converters import untyped
 from liferaft.serialization.errors import Mismatch
+from liferaft.serialization.invalid_fields import invalid_fields
 from liferaft.serialization.item_counts import check_item_counts, check_json_item_counts
 from liferaft.serialization.messagepack import encode
-from liferaft.serialization.values import ValueCodec
+from liferaft.serialization.values import JsonCodec, ValueCodec
 
 
 def array_of(count: int, item: bytes) -> bytes:
@@ -41,11 +42,26 @@ def test_only_a_new_counter_needs_numbers_as_its_counts(hint: Any, count: object
     assert type(codec.decode(data)[0]["a"]) is type(count)
 
 
-def test_a_count_is_no_decimal_nan() -> None:
-    codec = ArgumentsCodec("note", ["data"], [Any])
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        *((b"Decimal", each) for each in ("NaN", "sN_AN", float("nan"))),
+        *((b"numpy", each) for each in (np.arange(2), np.asarray(True))),
+    ],
+)
+def test_the_name_of_a_number_does_not_make_a_count(name: bytes, value: object) -> None:
+    data = encode([[Ext(2, b"collections.Counter"), {"a": [Ext(2, name), value]}]])
 
     with pytest.raises(InvalidArgument, match="Expected numbers"):
-        codec.admit(codec.encode((Counter({"a": Decimal("NaN")}),)))
+        ArgumentsCodec("note", ["data"], [Any]).admit(data)
+    with pytest.raises(Mismatch, match="Expected numbers"):
+        check_carried(data)
+
+
+def test_the_list_of_invalid_fields_has_a_value_beyond_a_limit() -> None:
+    (field,) = invalid_fields(JsonCodec(Counter).converter, [((), b'{"a": [1]}')])
+
+    assert "Expected numbers" in field.msg
 
 
 @pytest.mark.parametrize("count", [2, 0.5, True, Decimal("1.5"), Fraction(1, 3), np.int64(3)])
@@ -102,7 +118,9 @@ def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         (encode([0.5] * 19), 50, "1,000 items"),
         (encode([0.5] + [[]] * 18), 10, "200 lists, dicts and records"),
         (encode({"a": 1}), 199, "200 lists, dicts and records"),
-        (b"\xde\x00\x00", 199, "200 lists, dicts and records"),
+        (b"\x90", 199, "200 lists, dicts and records"),
+        (b"\xde\0\0", 113, "113 empty dicts and records"),
+        (b"\xdf\0\0\0\0", 188, "188 empty dicts and records"),
         (b"\x80", 80, "80 empty dicts and records"),
     ],
 )
@@ -127,7 +145,9 @@ def test_a_larger_frame_may_have_more_items(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.usefixtures("low_limits")
-@pytest.mark.parametrize("body", [b"1," * 1001, b"1\n" * 1001, b"[]," * 201, b"{}," * 150])
+@pytest.mark.parametrize(
+    "body", [b"1," * 1001, b"1\n" * 1001, b"[]," * 201, b"{}," * 150, b"{ }," * 150]
+)
 def test_json_has_the_same_limits(body: bytes) -> None:
     with pytest.raises(Mismatch, match="more than"):
         check_json_item_counts(body)

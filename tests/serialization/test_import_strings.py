@@ -2,23 +2,27 @@
 
 import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeAlias
 
 import httpx
+import msgspec
 import pydantic
 import pytest
+from msgspec.msgpack import Ext
 from typing_extensions import TypedDict
 
 import liferaft
 from liferaft.http import Gateway
 from liferaft.recipes.helpers.values import Values
 from liferaft.recipes.job_json import JSON_MARK
+from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.timers import Timers
 from liferaft.rpc.wire.codec import ArgumentsCodec
+from liferaft.serialization.custom import CODECS, CustomCodec
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
@@ -68,6 +72,14 @@ class Extras(pydantic.BaseModel, extra="allow"):
     __pydantic_extra__: dict[str, Bare]
 
 
+class Lazy(pydantic.BaseModel):
+    factories: Iterable[Bare]
+
+
+class LazyExtras(pydantic.BaseModel, extra="allow"):
+    __pydantic_extra__: dict[str, Iterable[Bare]]
+
+
 class Plugins:
     def __init__(self) -> None:
         self.plugins: list[Plugin] = []
@@ -84,10 +96,13 @@ CARRIERS = [
     (Nested, {"part": {"factory": NAME}}),
     (Nested, {"either": {"type": "dict", "value": {"factory": NAME}}}),
     (Extras, {"model_extra": {"factory": NAME}}),
+    (Lazy, {"factories": [NAME]}),
 ]
 
 
-@pytest.mark.parametrize(("cls", "fields"), CARRIERS)
+@pytest.mark.parametrize(
+    ("cls", "fields"), [*CARRIERS, (LazyExtras, {"model_extra": {"a": [NAME]}})]
+)
 def test_a_new_call_is_refused(cls: Any, fields: object) -> None:
     codec = ArgumentsCodec("add", ["plugin"], [cls])
 
@@ -183,3 +198,67 @@ def test_the_program_itself_still_imports() -> None:
     ValueCodec(Plugin)
 
     assert Plugin(factory=NAME).factory is sys.modules[MODULE].make
+
+
+class Box:
+    def __init__(self, plugin: Plugin) -> None:
+        self.plugin = plugin
+
+    def content(self) -> Plugin:
+        return self.plugin
+
+
+class Notes:
+    def note(self, data: Any) -> None: ...
+
+
+def test_a_codec_under_any_does_not_hide_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = ReplicatedObject("Notes", Notes())
+    monkeypatch.setitem(CODECS, Box, CustomCodec(Box, Box.content, Box))
+    data = msgspec.Raw(encode([[Ext(2, b"Box"), {"factory": NAME}]]))
+
+    with pytest.raises(liferaft.InvalidArgument, match="would run code"):
+        node.check_new_command("note", data)
+    with LocalActors(Notes), pytest.raises(liferaft.InvalidArgument, match="would run code"):
+        liferaft.Actors(Notes)["one"].note(Box(Plugin(factory="json.dumps")))
+
+
+@dataclass
+class Holder:
+    plugin: Plugin
+
+
+class Both(Notes):
+    def hold(self, holder: Holder) -> None: ...
+
+
+def test_a_node_takes_no_record_of_another_method_under_any() -> None:
+    """Otherwise the leader would have to check such records, as it checks codecs."""
+    data = msgspec.Raw(encode([[Ext(2, b"Holder"), {"plugin": {"factory": NAME}}]]))
+
+    with pytest.raises(liferaft.InvalidArgument, match="does not know the type"):
+        ReplicatedObject("Both", Both()).interface.methods["note"].arguments.decode(data)
+
+
+OWN_NAME = f"{__name__}.OWN_NAME"
+
+
+class Text(pydantic.BaseModel):
+    """Unlike the other models, it has no `Any`."""
+
+    text: pydantic.ImportString[str]
+
+
+class Listener:
+    @liferaft.oneway
+    def tell(self, text: Text) -> None: ...
+
+
+def test_the_sender_of_a_one_way_call_is_refused() -> None:
+    interface: Any = Listener
+    with (
+        liferaft.serve(Listener(), Listener, "127.0.0.1:0") as server,
+        liferaft.connect(interface, server.address) as stub,
+        pytest.raises(liferaft.InvalidArgument, match="would run code"),
+    ):
+        stub.tell(Text(text=OWN_NAME))

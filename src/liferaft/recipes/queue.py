@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded
 from liferaft.recipes import table
 from liferaft.recipes.errors import JobLost, check_limit, check_name, check_range, check_seconds
-from liferaft.recipes.job_json import json_text
+from liferaft.recipes.job_json import JSON_MARK, json_text
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.object_api import (
     Gauge,
@@ -260,7 +260,7 @@ class JobQueue:
         self._last_number: int = 0
 
     @raises(BadInput, QuotaExceeded)
-    @carries(lambda _queue, data, *_: [data])
+    @carries(lambda _queue, data, *_: [] if data.startswith(JSON_MARK) else [data])
     def put(
         self,
         queue: str,

@@ -2,24 +2,25 @@
 
 import operator
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
-from liferaft.rpc.schema.interface import Interface, MethodSignature
+from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.serialization import admission
 from liferaft.serialization.item_counts import UNCOUNTED_BYTES_MAX, check_item_counts
+from liferaft.serialization.values import may_have_limited_codec
 
 
 class NewCallCheck:
     """Refuses costly arguments of one method. It decodes only those whose bytes are suspicious."""
 
-    def __init__(self, method: MethodSignature, *, any_needs_admission: bool) -> None:
+    def __init__(self, method: MethodSignature) -> None:
         codec = self._codec = method.arguments
         self._values_in = getattr(method.function, admission.CARRIES, None)
-        self._always_decodes = codec.needs_admission or (codec.has_any and any_needs_admission)
         self.is_needed: Final = bool(
-            self._values_in or self._always_decodes or codec.has_any or codec.has_decimals
+            self._values_in or codec.needs_admission or codec.has_any or codec.has_decimals
         )
         """If False, only arguments above `UNCOUNTED_BYTES_MAX` can be refused."""
 
@@ -38,14 +39,7 @@ class NewCallCheck:
         if self._values_in is not None:
             for each in self._values_in(*codec.decode(data)) if has_counter or is_large else ():
                 codec.check(admission.check_carried, each)
-        elif self._always_decodes or has_counter or admission.may_have_large_decimal(data):
-            run(lambda: admission.admit_on_node(codec.decode, data))
-
-
-def checks_of(interface: Interface) -> dict[str, NewCallCheck]:
-    """Return the check of each method. `Any` may stand for each class of the interface."""
-    methods = interface.methods.values()
-    is_needed = any(
-        each.arguments.needs_admission or each.result.needs_admission for each in methods
-    )
-    return {each.name: NewCallCheck(each, any_needs_admission=is_needed) for each in methods}
+            return
+        is_suspicious = codec.needs_admission or has_counter or may_have_limited_codec(data)
+        if is_suspicious or admission.may_have_large_decimal(data):
+            run(lambda: codec.check(partial(admission.admit_on_node, codec.decode), data))

@@ -8,8 +8,10 @@ so the leader decodes it once more beforehand, if a quick search of the bytes fi
 mail or a job the leader has no class, and `check_carried` reads only the bytes.
 """
 
+import dataclasses
 import numbers
 import re
+from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from contextvars import ContextVar
 from decimal import Decimal
@@ -17,9 +19,11 @@ from typing import Any, Final, TypeVar
 
 import msgpack  # type: ignore[import-untyped]
 
+from liferaft.serialization import arrays
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.item_counts import check_item_counts
 from liferaft.serialization.messagepack import TYPE_EXTENSION
+from liferaft.serialization.standard_types import BASIC
 
 DataT = TypeVar("DataT")
 ValueT = TypeVar("ValueT")
@@ -28,17 +32,22 @@ CARRIES: Final = "_liferaft_carries"
 """The attribute of a method in which `carries` keeps its function."""
 
 _is_admitting: Final = ContextVar("liferaft_is_admitting", default=False)
-_limits_decimals: Final = ContextVar("liferaft_limits_decimals", default=False)
+_admitted_models: Final = ContextVar[list[Any] | None]("liferaft_admitted_models", default=None)
 
 is_admitting: Final = _is_admitting.get
 """Returns whether the value that is being decoded is new, so that a converter may refuse it."""
-limits_decimals: Final = _limits_decimals.get
-"""Returns whether that value is also an argument of a replicated object."""
+limits_decimals: Final = _admitted_models.get
+"""Returns None unless that value is an argument of a replicated object, and then its models."""
+
+_EXPONENT_MAX: Final = 400
+"""By how much the exponent of a `Decimal` in a model may exceed its length. In `int | Decimal`,
+pydantic computes all digits of 1e999999999, and 1 MB of 1e3999 takes it 5 s. Each `float` fits."""
+_DECIMAL_LENGTH_MAX: Final = 4000
+"""The characters of such a `Decimal`. pydantic's time grows with the square of their number."""
+_ZERO_EXPONENT_MAX: Final = 100_000
+"""The exponent of a zero in a call of a replicated object. Formatting writes that many digits."""
 
 _PLAIN_NUMBERS: Final = frozenset({int, float, bool})
-_NUMBER_NAMES: Final = [
-    (TYPE_EXTENSION, name) for name in (b"Decimal", b"Fraction", b"complex", b"numpy")
-]
 _COUNTER_NAME: Final = (TYPE_EXTENSION, b"collections.Counter")
 _COUNTER_BYTES: Final = bytes([TYPE_EXTENSION]) + _COUNTER_NAME[1]
 _BAD_COUNTS: Final = "Expected numbers as the counts of a `Counter`: use a `dict` for other values"
@@ -69,11 +78,55 @@ def admit(decode: Callable[[DataT], ValueT], data: DataT) -> ValueT:
 
 def admit_on_node(decode: Callable[[DataT], ValueT], data: DataT) -> ValueT:
     """Do the same as `admit`, and limit each `Decimal`: a huge one can halt all nodes."""
-    token = _limits_decimals.set(True)
+    token = _admitted_models.set([None])  # It is never empty, so it is true.
     try:
-        return admit(decode, data)
+        value = admit(decode, data)
+        # pydantic builds some of them from text, without a converter: in extra fields, or a union.
+        for part in parts_of(limits_decimals()):
+            if isinstance(part, Decimal):
+                check_decimal_size(part)
+        return value
     finally:
-        _limits_decimals.reset(token)
+        _admitted_models.reset(token)
+
+
+def note_model(model: ValueT) -> ValueT:
+    """Return a model that pydantic has just validated, and let `admit_on_node` search it."""
+    if models := limits_decimals():
+        models.append(model)
+    return model
+
+
+def parts_of(value: object) -> list[Any]:
+    """Return a value, and all that its containers, models and dataclasses hold at any depth."""
+    parts: list[Any] = [value]
+    seen = set()
+    for part in parts:
+        if type(part) in BASIC or id(part) in seen:
+            continue
+        seen.add(id(part))
+        if isinstance(part, dict | list | tuple | set | frozenset | deque):
+            parts += [*part, *part.values()] if isinstance(part, dict) else part
+        elif hasattr(type(part), "__pydantic_root_model__"):
+            parts += vars(part), part.model_extra
+        elif dataclasses.is_dataclass(type(part)):
+            parts += [getattr(part, each.name, None) for each in dataclasses.fields(part)]
+    return parts
+
+
+def check_decimal_size(value: Decimal) -> None:
+    """Raise `Mismatch` for a number that would take pydantic long to check."""
+    length = len(str(value))
+    if length > _DECIMAL_LENGTH_MAX:
+        raise Mismatch(f"Expected a `Decimal` of at most {_DECIMAL_LENGTH_MAX} characters")
+    exponent_max = _EXPONENT_MAX + length
+    if value.is_zero():
+        # pydantic is quick with it, and multiplying lowers its exponent: interest makes it 0E-4052.
+        if not limits_decimals():
+            return
+        exponent_max = _ZERO_EXPONENT_MAX
+    if abs(value.adjusted()) > exponent_max:
+        raise Mismatch(f"Expected a `Decimal` with an exponent of at most ±{exponent_max}")
 
 
 def may_have_large_decimal(data: bytes) -> bool:
@@ -136,4 +189,13 @@ def _check_named(items: list[Any]) -> int | None:
     """Refuse an invalid `Counter`. Return 0 in place of a named number, and otherwise None."""
     if items and items[0] == _COUNTER_NAME and items[-1] is not _PLAIN_NUMBERS:
         raise BeyondLimit(_BAD_COUNTS)
-    return 0 if items and items[0] in _NUMBER_NAMES else None
+    return 0 if items and _is_named_number(items[0], items[-1]) else None
+
+
+def _is_named_number(name: object, value: Any) -> bool:
+    if name == (TYPE_EXTENSION, b"Decimal"):
+        # Only a NaN has this letter. `Decimal` also reads a float, and "N_aN".
+        return b"a" not in (value if type(value) is bytes else str(value).encode()).lower()
+    if name == (TYPE_EXTENSION, b"numpy"):
+        return type(value) is tuple and arrays.is_one_number(value[-1])
+    return name in ((TYPE_EXTENSION, b"Fraction"), (TYPE_EXTENSION, b"complex"))

@@ -17,11 +17,15 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final
 
-from liferaft.serialization.admission import is_admitting
+from liferaft.serialization.admission import is_admitting, parts_of
 
 is_from_log: Final = ContextVar("liferaft_is_from_log", default=False)
 """Whether a node is applying an entry, whose values were admitted before."""
 
+_REFUSAL: Final = (
+    "an `ImportString` would run code that the sender chooses: give the field the type"
+    " `Literal` or `str`, and look the name up yourself"
+)
 _is_decoding: Final = ContextVar("liferaft_is_decoding", default=False)
 _WITHOUT_IMPORTS: Final = weakref.WeakSet[type]()
 """Each model's schema has all models below it, so searching them again would be quadratic."""
@@ -56,14 +60,22 @@ def imports_names(schema: Any) -> bool:
     return False
 
 
-def guarded(validate: Callable[[Any], Any]) -> Callable[[Any], Any]:
+def guarded(validate: Callable[[Any], Any], schema: Any) -> Callable[[Any], Any]:
     """Return a function that lets pydantic validate a received value, under the rules above."""
     _wrap_import()
+    # pydantic validates the items of an `Iterable` only when they are read, after this guard.
+    lazy = [e for e in parts_of(schema) if type(e) is dict and e.get("type") == "generator"]
+    is_lazy = bool(lazy) and imports_names([lazy, schema.get("definitions")])
 
     def validate_received(value: Any) -> Any:
         token = _is_decoding.set(True)
         try:
-            return validate(value)
+            result = validate(value)
+            if not is_lazy or is_from_log.get():
+                return result
+            if is_admitting() and any(isinstance(each, Iterator) for each in parts_of(result)):
+                raise PermissionError(_REFUSAL)
+            return list(result) if schema["type"] == "generator" else result
         finally:
             _is_decoding.reset(token)
 
@@ -80,10 +92,7 @@ def _wrap_import() -> None:
             return import_name(name)
         if is_admitting():
             # Not a `ValueError`: a union would try its next member, and the log would get the name.
-            raise PermissionError(
-                "an `ImportString` would run code that the sender chooses: give the field the type"
-                " `Literal` or `str`, and look the name up yourself"
-            )
+            raise PermissionError(_REFUSAL)
         return _already_imported(name.strip())
 
     validators["_import_string_logic"] = checked

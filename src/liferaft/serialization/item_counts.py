@@ -27,7 +27,7 @@ _BYTES_PER_EMPTY: Final = 8
 _FRAME_BYTES: Final = 64 * 1024 * 1024
 """If a server allows larger frames, they may have more items and containers in proportion."""
 
-_EMPTY_MAP: Final = 0x80
+_EMPTY_MAPS: Final = (b"\x80", b"\xde\0\0", b"\xdf\0\0\0\0")
 _FLOAT: Final = b"\xcb"
 _FLOAT_BYTES: Final = 9
 _FLOATS_MIN: Final = 16
@@ -47,7 +47,7 @@ def check_item_counts(data: msgspec.Raw | bytes) -> None:
     if size_bytes <= ITEMS_MAX:
         copy = bytes(view)
         containers = len(copy.translate(None, NOT_CONTAINERS)) if size_bytes > CONTAINERS_MAX else 0
-        if _excess(size_bytes, 0, containers, copy.count(_EMPTY_MAP)) is None:
+        if _excess(size_bytes, 0, containers, sum(map(copy.count, _EMPTY_MAPS))) is None:
             return
     _count(view, steps=size_bytes)
 
@@ -75,7 +75,10 @@ def _without_strings(data: bytes) -> bytes:
 
 def _json_excess(size_bytes: int, text: bytes) -> Mismatch | None:
     items = max(text.count(b","), text.count(b"\n"), text.count(b"\r"))
-    return _excess(size_bytes, items, text.count(b"[") + text.count(b"{"), text.count(b"{}"))
+    maps = text.count(b"{")
+    # With fewer maps, the copy without spaces could not change the result.
+    empty = text.translate(None, b" \t\r\n").count(b"{}") if maps > EMPTY_MAX else 0
+    return _excess(size_bytes, items, text.count(b"[") + maps, empty)
 
 
 def _count(view: memoryview, *, steps: int) -> bool:
@@ -90,7 +93,7 @@ def _count(view: memoryview, *, steps: int) -> bool:
             length = first & 0x0F if offset == start else int.from_bytes(view[start:offset])
             items += length
             containers += 1
-            empty += first == _EMPTY_MAP
+            empty += not length and bytes(view[start - 1 : offset]) in _EMPTY_MAPS
             is_many = items > ITEMS_MAX or containers > CONTAINERS_MAX or empty > EMPTY_MAX
             if is_many and (excess := _excess(size_bytes, items, containers, empty)):
                 raise excess

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+import liferaft
 from liferaft.errors import (
     ConfigurationError,
     DeadlineExceeded,
@@ -415,3 +416,17 @@ async def test_stopping_ends_running_and_queued_calls() -> None:
 async def test_a_negative_number_of_threads_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="0 or more"):
         ObjectDispatcher(CounterObject(), Interface.of(Counter), threads=-1)
+
+
+async def test_an_adapter_gets_no_arguments_with_too_many_items() -> None:
+    class Rows:
+        def fill(self, rows: list[dict[str, int]]) -> None: ...
+
+    adapter = Mock()
+    dispatcher = await dispatcher_of(Rows(), Rows)
+    method = dispatcher.interface.methods["fill"]
+    dispatcher.adapters = {method.key: adapter}
+
+    with pytest.raises(liferaft.InvalidArgument, match="empty dicts"):
+        dispatcher._decode(method, msgspec.Raw(encode([[{}] * 290_000])))
+    adapter.convert_arguments.assert_not_called()
