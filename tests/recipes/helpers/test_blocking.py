@@ -7,6 +7,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
 
 import pytest
 
@@ -28,6 +29,7 @@ from liferaft.recipes import (
     Store,
     Task,
 )
+from liferaft.rpc.runtime.bridge import BackgroundLoop
 from tests.support.running import output_of, running
 from tests.support.signals import INTERRUPTS, Timeout, interrupt, interrupted_by, interrupting_after
 
@@ -325,3 +327,55 @@ def test_an_interrupt_in_an_actor_ends_its_worker(address: str) -> None:
     liferaft.send(liferaft.Actors(Interrupting, cluster=address)["a"].compute)
     with interrupted_by(Timeout):
         liferaft.Worker([Interrupting], cluster=address).run()
+
+
+@pytest.fixture
+def switches(monkeypatch: pytest.MonkeyPatch) -> list[object]:
+    """Gets an element whenever a blocking helper passes work to its event loop."""
+    found: list[object] = []
+    run = BackgroundLoop.run
+    monkeypatch.setattr(BackgroundLoop, "run", lambda *given: found.append(1) or run(*given))
+    return found
+
+
+def test_listings_and_watches_switch_threads_once_for_a_page(
+    address: str, switches: list[object]
+) -> None:
+    keys = [b"page/%02d" % number for number in range(30)]
+    with Store(address) as store, Jobs("pages", cluster=address) as jobs:
+        first = min(store.put(key, "") for key in keys)
+        ids = [jobs.put(number, attempts=1) for number in range(30)]
+        for _ in range(10):
+            with pytest.raises(ZeroDivisionError), jobs.take():
+                _ = 1 / 0
+        switches.clear()
+
+        assert keys == [key for key, _ in store.items(b"page/")]
+        assert keys == [each.key for each in islice(store.watch(b"page/"), 30)]
+        assert keys == [each.key for each in islice(store.watch(b"page/", revision=first), 30)]
+        assert ids[:10] == [job.id for job in jobs.dead_letters()]
+        assert ids[10:] == [job.id for job in jobs.jobs()]
+        assert 8 == len(switches)
+
+
+def test_an_iterator_drops_the_rest_of_its_page_when_the_helper_is_closed(address: str) -> None:
+    with Store(address) as store:
+        store.put("closed/1", "")
+        store.put("closed/2", "")
+        items = store.items("closed/")
+        next(items)
+
+    with pytest.raises(liferaft.StubClosed):
+        next(items)
+    assert [] == list(items)
+
+
+def test_a_value_that_is_not_text_raises_after_the_earlier_items_of_its_page(address: str) -> None:
+    with Store(address) as store:
+        store.put("text/1", "a")
+        store.put("text/2", b"\xff")
+        items = store.items("text/")
+
+        assert ("text/1", "a") == next(items)
+        with pytest.raises(liferaft.BadInput, match="not UTF-8"):
+            next(items)

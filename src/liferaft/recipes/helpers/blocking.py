@@ -16,7 +16,7 @@ import inspect
 import os
 import queue
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -227,6 +227,16 @@ class Blocking(Generic[HelperT]):
                 yield self._run(lambda _: anext(values))
             except StopAsyncIteration:
                 return
+
+    def _iterate_pages(
+        self, make: Callable[[HelperT], AsyncIterator[Iterable[ValueT]]]
+    ) -> Iterator[ValueT]:
+        """Yield the values of each page. A switch of threads costs more than dozens of values."""
+        for page in self._iterate(make):
+            for value in page:
+                yield value
+                if self._is_closed:
+                    raise StubClosed(_CLOSED)
 
     @contextmanager
     def _call(

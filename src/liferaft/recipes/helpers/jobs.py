@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
@@ -28,7 +28,6 @@ from liferaft.recipes.helpers.base import (
 )
 from liferaft.recipes.helpers.blocking import (
     blocking,
-    blocking_iterator,
     calling_thread,
 )
 from liferaft.recipes.helpers.grant import VALID_PART, Grant, Renewal, guarded_by
@@ -311,12 +310,16 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         Yields:
             Each job, the highest priority first, and within one the oldest first.
         """
+        async for page in self._job_pages(state):
+            for job in page:
+                yield job
+
+    async def _job_pages(self, state: State) -> AsyncIterator[list[Job]]:
         stub = await self._connected()
         last = None
         while page := await acall(stub.jobs, self._queue, state, last):
             last = page[-1].priority, page[-1].id
-            for job in page:
-                yield job
+            yield page
 
     async def job(self, job_id: int) -> Job | None:
         """Look up a job in any state.
@@ -715,11 +718,28 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
         )
         return held
 
+    def jobs(self, state: State = "ready") -> Iterator[Job]:
+        """List the jobs in one state, without taking them.
+
+        Args:
+            state: "ready", "delayed", "running" or "dead".
+
+        Yields:
+            Each job, the highest priority first, and within one the oldest first.
+        """
+        return self._iterate_pages(lambda jobs: jobs._job_pages(state))  # noqa: SLF001 - its async form
+
+    def dead_letters(self) -> Iterator[Job]:
+        """List the jobs that have failed in each attempt. They stay until retried or dropped.
+
+        Yields:
+            Each dead letter with its `error` and `traceback`, in the order of `jobs`.
+        """
+        return self.jobs("dead")
+
     counts = blocking(AsyncJobs.counts)
-    jobs = blocking_iterator(AsyncJobs.jobs)
     delete = blocking(AsyncJobs.delete)
     job = blocking(AsyncJobs.job)
-    dead_letters = blocking_iterator(AsyncJobs.dead_letters)
     retry_dead = blocking(AsyncJobs.retry_dead)
     drop_dead = blocking(AsyncJobs.drop_dead)
 

@@ -16,6 +16,7 @@ from liferaft.recipes.kv import (
     TTL_MIN,
     Compare,
     Entry,
+    KeyEvent,
     KeyValue,
     Operation,
     Outcome,
@@ -222,6 +223,13 @@ class AsyncStore(AsyncHelper[KeyValue]):
             FutureRevision: if the store has not reached the revision.
             BadInput: if a `str` is asked for, but the data is not UTF-8.
         """
+        async for page in self._item_pages(prefix, revision):
+            for item in page:
+                yield item
+
+    async def _item_pages(
+        self, prefix: AnyStr, revision: int
+    ) -> AsyncIterator[Iterator[tuple[AnyStr, AnyStr]]]:
         stub = await self._connected()
         start: bytes | None = _encoded(prefix)
         end = end_of(_encoded(prefix))
@@ -230,8 +238,8 @@ class AsyncStore(AsyncHelper[KeyValue]):
             # Later pages use the revision of the first, so writes in between do not appear.
             start = page.next
             revision = page.revision
-            for entry in page.entries:
-                yield _like(prefix, entry.key), _like(prefix, entry.value)
+            # A page is lazy, so that an item that is not UTF-8 raises after the earlier items.
+            yield ((_like(prefix, each.key), _like(prefix, each.value)) for each in page.entries)
 
     async def watch(self, prefix: AnyStr, *, revision: int = 0) -> AsyncIterator[Change[AnyStr]]:
         """Follow the changes of the keys with a prefix, also through outages.
@@ -250,14 +258,20 @@ class AsyncStore(AsyncHelper[KeyValue]):
             ClusterReplaced: if the cluster was restored from a backup.
             BadInput: if a `str` is asked for, but the data is not UTF-8.
         """
+        async for page in self._change_pages(prefix, revision):
+            for change in page:
+                yield change
+
+    async def _change_pages(
+        self, prefix: AnyStr, revision: int
+    ) -> AsyncIterator[Iterator[Change[AnyStr]]]:
         stub = await self._connected(None)
         start = _encoded(prefix)
         position = 0
         if not revision:
             # Read all pages before the first `yield`, so that a retry yields no key twice.
             present, items = await persist(partial(self._read_all, prefix))
-            for key, value in items:
-                yield Change(key, value, present)
+            yield (Change(key, value, present) for key, value in items)
             revision = present + 1
         else:
             status = await persist(partial(acall, stub.status))
@@ -276,10 +290,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
             # A page can end inside a revision, so the revision alone does not locate the next.
             revision = page.revision
             position = page.position
-            for event in page.events:
-                entry = event.entry
-                new = None if event.is_delete else _like(prefix, entry.value)
-                yield Change(_like(prefix, entry.key), new, entry.mod_revision)
+            yield (_change_of(event, prefix) for event in page.events)
 
     @asynccontextmanager
     async def lease(self, ttl: float = 15.0) -> AsyncIterator[Grant]:
@@ -417,7 +428,7 @@ class Store(Blocking[AsyncStore]):
             FutureRevision: if the store has not reached the revision.
             BadInput: if a `str` is asked for, but the data is not UTF-8.
         """
-        return self._iterate(lambda store: store.items(prefix, revision=revision))
+        return self._iterate_pages(lambda store: store._item_pages(prefix, revision))  # noqa: SLF001 - its async form
 
     def watch(self, prefix: AnyStr, *, revision: int = 0) -> Iterator[Change[AnyStr]]:
         """Follow the changes of the keys with a prefix, also through outages.
@@ -436,7 +447,7 @@ class Store(Blocking[AsyncStore]):
             ClusterReplaced: if the cluster was restored from a backup.
             BadInput: if a `str` is asked for, but the data is not UTF-8.
         """
-        return self._iterate(lambda store: store.watch(prefix, revision=revision))
+        return self._iterate_pages(lambda store: store._change_pages(prefix, revision))  # noqa: SLF001 - its async form
 
     put = blocking(AsyncStore.put)
     entry = blocking(AsyncStore.entry)
@@ -449,6 +460,12 @@ class Store(Blocking[AsyncStore]):
     revoke_lease = blocking(AsyncStore.revoke_lease)
     status = blocking(AsyncStore.status)
     compact = blocking(AsyncStore.compact)
+
+
+def _change_of(event: KeyEvent, prefix: AnyStr) -> Change[AnyStr]:
+    entry = event.entry
+    new = None if event.is_delete else _like(prefix, entry.value)
+    return Change(_like(prefix, entry.key), new, entry.mod_revision)
 
 
 def _encoded(text: str | bytes) -> bytes:
