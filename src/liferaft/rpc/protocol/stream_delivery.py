@@ -70,6 +70,7 @@ class Sender:
         self.is_ended = False
         self.is_closed = False
         self._until = WINDOW_FIRST
+        self._first_until: int | None = None
         self._offered_bytes = 0
         # Bytes of the items that the receiver has not acknowledged.
         self._held_bytes = 0
@@ -90,6 +91,17 @@ class Sender:
         return self._offered_bytes < self._until and self._held_bytes < self._window
 
     @property
+    def read_ahead_bytes(self) -> int:
+        """How much the writer may produce in one go; 0 if only the next item.
+
+        An item that the reader never takes is lost to the writer's source. So the writer hurries
+        only until it is as far ahead of the reader as the reader has come. The receiver raises its
+        credit by what the reader takes, so the growth since the first credit is a lower bound.
+        """
+        taken_bytes = 0 if self._first_until is None else self._until - self._first_until
+        return max(2 * taken_bytes - self._offered_bytes, 0)
+
+    @property
     def is_drained(self) -> bool:
         """Whether the receiver has acknowledged everything."""
         return not self._offered and not self._sent and not self._is_end_offered
@@ -100,7 +112,7 @@ class Sender:
         assert not self.is_ended, "the stream has ended"
         if not self.is_closed:
             self._offered.append(item)
-            size_bytes = len(memoryview(item))
+            size_bytes = len(item)
             self._offered_bytes += size_bytes
             self._held_bytes += size_bytes
 
@@ -119,6 +131,8 @@ class Sender:
         """Process a `Credit` frame. Stale and duplicate frames have no effect."""
         if credit.received > self._next_sequence:
             raise ProtocolError("a credit acknowledges items that were never sent")
+        if self._first_until is None:
+            self._first_until = credit.until
         self._is_credit_repeated = True
         if credit.until > self._until:
             self._is_credit_repeated = False
@@ -205,7 +219,7 @@ class Sender:
                 break  # A large item may need a whole frame.
             item = self._offered.popleft()
             items.append(item)
-            size_bytes += len(memoryview(item))
+            size_bytes += len(item)
         is_last = self._is_end_offered and not self._offered
         if is_last:
             self._is_end_offered = False
@@ -264,7 +278,7 @@ class Receiver:
     def pop(self) -> msgspec.Raw:
         """Return the next encoded item; `is_ready` must be True."""
         item = self._ready.popleft()
-        self._taken_bytes += len(memoryview(item))
+        self._taken_bytes += len(item)
         if self._taken_bytes + self._window - self._until >= self._window // 2:
             self.needs_credit = True
         return item
@@ -297,7 +311,7 @@ class Receiver:
 
     def _last_item_at(self, chunk: Chunk) -> int:
         """Return how many bytes of the stream are at least before the chunk's last item."""
-        last_bytes = len(memoryview(chunk.items[-1])) if chunk.items else 0
+        last_bytes = len(chunk.items[-1]) if chunk.items else 0
         return self._arrived_bytes + _size(chunk) - last_bytes
 
 
@@ -353,4 +367,4 @@ class CallStreams:
 
 
 def _size(chunk: Chunk) -> int:
-    return sum(len(memoryview(item)) for item in chunk.items)
+    return sum(map(len, chunk.items))

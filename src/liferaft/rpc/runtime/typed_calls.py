@@ -6,7 +6,7 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import call_from_any_loop, core_of, is_stub, method_of_stub
-from liferaft.rpc.runtime.threads import CallThread, ThreadIterator, to_thread
+from liferaft.rpc.runtime.threads import to_thread
 from liferaft.rpc.runtime.workers import awaited
 from liferaft.rpc.schema.members import SETTER_MARK
 from liferaft.rpc.wire.frames import BRIEF_POLL, POLL_KEY
@@ -56,9 +56,7 @@ async def acall(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any
     if not (signature.has_streams or signature.is_oneway):
         return await call_from_any_loop(stub, signature, signature.parameters.flatten(args, kwargs))
     result = await to_thread(lambda: method(*args, **kwargs))
-    if signature.result_items is None:
-        return result
-    return ThreadIterator(result, CallThread.new("liferaft-stream"))
+    return result if signature.result_items is None else result.awaited()
 
 
 def call_as_poll(
