@@ -52,6 +52,8 @@ class SessionReferences:
         self._interceptors = interceptors
         self._interface = interface
         self._tables: dict[bytes, ReferenceTable] = {}
+        # Inspecting a new `Target` for each release would cost more than the release itself.
+        self._releases: dict[bytes, Target] = {}
         self._connections: dict[bytes, CallbackConnection] = {}
         self._sends: dict[bytes, Callable[[CallFrame], None]] = {}
         # Never reuse call or reference numbers. After a client reconnects, its stored reply to an
@@ -67,6 +69,7 @@ class SessionReferences:
         reference table.
         """
         self._tables[session] = table
+        self._releases[session] = Target(_Releases(table), RELEASES)
 
     def of(self, session: bytes) -> ReferenceTable:
         """Return the table of a session, and create it if needed; called on the event loop."""
@@ -81,7 +84,8 @@ class SessionReferences:
             self._connections[session] = connection
             if session in self._sends:
                 connection.attach(self._sends[session])
-            table = self._tables[session] = connection.references
+            table = connection.references
+            self.adopt(session, table)
         return table
 
     def known(self, session: bytes) -> ReferenceTable:
@@ -98,7 +102,7 @@ class SessionReferences:
             raise NoSuchObject(f"{name!r} is not a reference")
         table = self._tables.get(session)
         if digits == "0":
-            return Target(_Releases(table), RELEASES)
+            return self._releases.get(session) or Target(_Releases(None), RELEASES)
         if table is None:
             raise NoSuchObject("the referenced object is gone: its lease or its process has ended")
         return table.find(int(digits))
@@ -124,6 +128,7 @@ class SessionReferences:
         """Drop all references of a session."""
         self._sends.pop(session, None)
         self._tables.pop(session, None)
+        self._releases.pop(session, None)
         connection = self._connections.pop(session, None)
         if connection is not None:
             self._next_number = max(self._next_number, connection.next_number)
@@ -138,6 +143,7 @@ class SessionReferences:
         for session in list(self._connections):
             self.leave(session, "the server stops")
         self._tables.clear()
+        self._releases.clear()
         self._sends.clear()
 
 

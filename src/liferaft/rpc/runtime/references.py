@@ -65,11 +65,11 @@ class Target:
         self._is_concurrent: dict[str, bool] = {}
         self._is_function = False
         if interface is not None:
-            self.offer(interface)
+            self.offer(interface, interface.methods_on(value))
 
-    def offer(self, interface: Interface) -> None:
-        """Let the peer also call the methods of `interface` on this object."""
-        self.methods = self.methods | interface.methods_on(self.value)
+    def offer(self, interface: Interface, methods: dict[str, MethodSignature]) -> None:
+        """Let the peer also call `methods`, which are `interface.methods_on` this object."""
+        self.methods = self.methods | methods
         self._is_function |= interface.is_function
         if interface is not RELEASES:
             self.interfaces = self.interfaces | dict.fromkeys(interface.methods, interface.name)
@@ -272,37 +272,40 @@ class ReferenceTable:
             identity = _identity(value)
             number = self._numbers.get(identity)
             if number is None:
-                self._check(value, target, interface)
+                methods = self._checked_methods(value, target, interface)
                 if len(self._exports) >= REFERENCES_MAX:
                     text = f"the peer holds {REFERENCES_MAX} references already"
                     raise mark_as_call_error(Overloaded(text))
                 number, self._next = self._next, self._next + 1
                 self._exports[number] = Target(value)
+                self._exports[number].offer(interface, methods)
                 self._numbers[identity] = number
             exported = self._exports[number]
             if not interface.methods.keys() <= exported.methods.keys():
-                self._check(value, target, interface)
-                exported.offer(interface)
+                exported.offer(interface, self._checked_methods(value, target, interface))
             exported.sent_as.add(target.interface_class)
             exported.count += 1
             out.append(number)
             return number
 
-    def _check(self, value: object, target: ReferenceTarget, interface: Interface) -> None:
-        """Raise `InvalidArgument` if an object does not match its annotation, or its roles fail."""
+    def _checked_methods(
+        self, value: object, target: ReferenceTarget, interface: Interface
+    ) -> dict[str, MethodSignature]:
+        """Return an object's methods; raises `InvalidArgument` if its type or its roles fail."""
         if interface.is_function and not callable(value):
             raise InvalidArgument(f"{value!r} is not callable; expected {_shown(interface)}")
         try:
             if not interface.is_function:
                 interface.check_implementation(value)
-            needs_roles = interface.needs_roles(value)
+            methods = interface.methods_on(value)
         except TypeError as error:
             raise InvalidArgument(f"expected a {target.name}: {error}") from error
-        if needs_roles and not self._is_server:
+        if not self._is_server and any(each.roles for each in methods.values()):
             raise InvalidArgument(
                 f"{value!r:.80} needs a role, but a client does not check the roles of its server:"
                 " pass a callback without @liferaft.role"
             )
+        return methods
 
     # Receiving references.
 
