@@ -1,5 +1,6 @@
 """The warnings about actors, queues and quotas, and the stats from which they come."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,9 +14,11 @@ from liferaft.admin.recipe_warnings import (
     queue_warnings,
     quota_warnings,
     read_warnings,
+    warning_queries,
 )
 from liferaft.cluster.status.report import Problem
 from liferaft.recipes.quota import Quota
+from liferaft.rpc.schema.interface import Interface
 from tests.actors.store_bench import OUTLINE, Bench, Hand, mail, report, sent, timer
 from tests.docs.pages import PAGES
 from tests.recipes.test_queue import Lab, kill_ready_jobs
@@ -146,9 +149,15 @@ def test_a_backlog_with_a_worker_is_no_warning(visibility: float, seconds: float
     assert [] == list(queue_warnings(lab.stub.status()))
 
 
+def narrowed(stub: Any, recipe: type) -> Any:
+    """Return a stub with only the methods that it has in `liferaft status`."""
+    methods = Interface.of(warning_queries(recipe)).methods
+    return SimpleNamespace(**{name: getattr(stub, name) for name in methods})
+
+
 async def quota_warnings_of(stub: Any) -> list[Problem]:
-    async def stub_of(_: type) -> Any:
-        return stub
+    async def stub_of(recipe: type) -> Any:
+        return narrowed(stub, recipe)
 
     found = await read_warnings(["JobQueue"], stub_of)
     return [each for each in found if each.kind == "quota_full"]
@@ -201,7 +210,7 @@ async def test_warnings_of_the_whole_cluster_come_before_those_of_classes_and_qu
     bench.store.set_disk_quota(0)
 
     async def stub_of(recipe: type) -> Any:
-        return lab.stub if recipe.__name__ == "JobQueue" else bench.store
+        return narrowed(lab.stub if recipe.__name__ == "JobQueue" else bench.store, recipe)
 
     found = await read_warnings(["JobQueue", "ActorStore"], stub_of)
     assert ["quota_full", "calls_failing", "dead_jobs"] == [each.kind for each in found]

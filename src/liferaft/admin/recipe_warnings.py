@@ -34,6 +34,20 @@ DEAD_SHARE: Final = 0.25
 FAILURES_MIN: Final = 3
 """Fewer failed calls say too little about a class, even if it has had no others."""
 
+QUERIES: Final = ("status", "quota", "disk_quota", "dead_usage")
+"""The only methods of the recipes that `read_warnings` calls."""
+
+
+def warning_queries(recipe: type) -> type[object]:
+    """Return an interface with only those methods of a recipe that `read_warnings` calls.
+
+    A stub prepares all methods of its interface, and for the whole recipes that would be half of
+    the time of `liferaft status`.
+    """
+    queries = {name: getattr(recipe, name) for name in QUERIES if hasattr(recipe, name)}
+    # Because of this module, a client sends its token only to nodes; see `is_hosted_by_nodes`.
+    return type(recipe.__name__, (), queries | {"__module__": recipe.__module__})
+
 
 async def read_warnings(
     hosted: Collection[str], stub_of: Callable[[type], Awaitable[Any]]

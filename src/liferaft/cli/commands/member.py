@@ -3,16 +3,13 @@
 Each command asks the given nodes for the leader's address, and sends its request to the leader.
 """
 
-import time
-
 from cyclopts import App
 
 from liferaft.admin.admin import Admin
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, problem_lines, report, table
-from liferaft.cluster.status.problems import ProblemKind
-from liferaft.cluster.status.report import Member, Membership
+from liferaft.cli.member_table import member_table
+from liferaft.cli.output import Json, problem_lines, report
 
 member = App(name="member", help="List, add, replace and remove the members of a cluster.")
 
@@ -161,36 +158,3 @@ def transfer(*, to: str = "", connection: ConnectionOptions = UNSET, json: Json 
         json, {"leader": to or None}, f"{to} is the leader" if to else "another node is the leader"
     )
     return ExitStatus.OK
-
-
-def member_table(membership: Membership) -> str:
-    """Return the members as a table, followed by the number of voters that may fail."""
-    rows = [("NODE", "ADDRESS", "ROLE", "LOG INDEX", "STATE")]
-    for each in membership.members:
-        kind = "leader" if each.is_leader else each.kind
-        # A leader knows nothing about the log of a member that has not answered it.
-        index = str(each.match_index) if each.has_answered else "?"
-        rows.append((each.node_id, each.address, kind, index, _state_text(each, membership)))
-    return f"{table(rows)}\n{_tolerance_text(membership.spare)}"
-
-
-def _state_text(member: Member, membership: Membership) -> str:
-    if ProblemKind.PAUSED.among(filter(None, [member.problem])):
-        return "connects but does not answer"
-    if member.state == "unreachable" and member.silence is not None:
-        last = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time.time() - member.silence))
-        if member.has_answered:
-            return f"unreachable for {member.silence:.0f} s, last reached {last}"
-        # A leader knows nothing about the time before its election.
-        return f"unreachable for at least {member.silence:.0f} s, last reached before {last}"
-    if member.state == "behind":
-        return f"behind by {membership.commit_index - member.match_index} entries"
-    return member.state
-
-
-def _tolerance_text(tolerance: int | None) -> str:
-    if tolerance is None:
-        return "this node is not the leader, and only the leader knows the states: try again"
-    if tolerance < 0:
-        return "fewer than a majority of the voters are up to date: writes wait or fail"
-    return f"voters that may still fail: {tolerance}"
