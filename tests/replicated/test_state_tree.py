@@ -7,7 +7,8 @@ import pytest
 
 from liferaft.errors import InvalidArgument, NoSuchObject
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.replicated.state_tree import StateItem, StatePage, StateTree
+from liferaft.replicated.state_source import StateItem, StatePage
+from liferaft.replicated.state_tree import StateTree
 
 
 @dataclass

@@ -20,7 +20,7 @@ from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import NODE_OBJECT, Membership, VersionStatus
 from liferaft.errors import ConfigurationError, DamagedSnapshot, NoLeader
-from liferaft.replicated.state_tree import STATE_OBJECT, StatePage, StateSource
+from liferaft.replicated.state_source import STATE_OBJECT, StatePage, StateSource
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.bridge import BackgroundLoop
 from liferaft.rpc.runtime.threads import to_thread

@@ -10,6 +10,7 @@ import pytest
 
 import liferaft
 from liferaft.actors.store.actor_store import ActorStore
+from liferaft.admin.recipe_warnings import warning_queries
 from liferaft.cli.connection import ConnectionOptions
 from liferaft.cli.remote import RemoteServer
 from liferaft.cluster.admin.interface import NodeAdmin
@@ -18,7 +19,7 @@ from liferaft.cluster.startup import with_auto_join
 from liferaft.errors import ConfigurationError, TlsFailed, Unreachable
 from liferaft.node import certificates
 from liferaft.recipes.counter import Counter
-from liferaft.replicated.state_tree import StateSource
+from liferaft.replicated.state_source import StateSource
 from liferaft.rpc.client import stub_creator
 from liferaft.rpc.runtime.stub import StubCore
 from liferaft.rpc.transport.address import Address
@@ -62,7 +63,9 @@ def issue(directory: Path, *roles: str) -> Tls:
 # Clients.
 
 
-@pytest.mark.parametrize("interface", [Counter, ActorStore, NodeAdmin, StateSource])
+@pytest.mark.parametrize(
+    "interface", [Counter, ActorStore, warning_queries(ActorStore), NodeAdmin, StateSource]
+)
 @pytest.mark.parametrize("honest", ["node", "plain"])
 async def test_a_client_of_a_cluster_sends_its_token_only_to_a_node(
     network: MemoryNetwork, interface: Any, honest: str
