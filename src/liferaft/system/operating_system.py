@@ -7,7 +7,6 @@ The tests run on Linux, and imitate the other systems by removing the names that
 `make test-windows` uses Windows' Python under Wine. See docs/reference/platforms.md.
 """
 
-import asyncio
 import atexit
 import contextlib
 import errno
@@ -29,11 +28,15 @@ import warnings
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, BinaryIO, Final, NoReturn
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, NoReturn
 
 from typing_extensions import override
 
 from liferaft.errors import ConfigurationError
+
+# `cli.guard` starts once for each job and needs no asyncio, which would be a third of its start.
+if TYPE_CHECKING:
+    import asyncio
 
 if sys.platform != "win32":
     import fcntl
@@ -166,6 +169,8 @@ def existing_signals(*names: str) -> list[signal.Signals]:
 
 def on_signal(number: int, callback: Callable[..., object], *arguments: object) -> None:
     """Call `callback` at each such signal, on the running event loop of the main thread."""
+    import asyncio  # noqa: PLC0415 - slow to import
+
     loop = asyncio.get_running_loop()
 
     def pass_to_loop(*_: object) -> None:
@@ -697,13 +702,13 @@ def unlock_file(descriptor: int) -> None:
 
 # Event loops.
 
-_uvloops: Final[dict[weakref.ref[asyncio.AbstractEventLoop], int]] = {}
+_uvloops: Final[dict[weakref.ref["asyncio.AbstractEventLoop"], int]] = {}
 """Each loop with the id of the process that made it. Unlike a `WeakKeyDictionary`, this dict can be
 copied while another thread adds to it."""
 _is_exiting: Final = threading.Event()
 
 
-def new_event_loop() -> asyncio.AbstractEventLoop:
+def new_event_loop() -> "asyncio.AbstractEventLoop":
     """Return a uvloop loop (about three times as fast) if available, otherwise an asyncio loop.
 
     The loop may still run on a daemon thread when the interpreter exits.
@@ -712,6 +717,8 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
         # While the import fails on another thread, `import uvloop` can return an empty module.
         from uvloop import new_event_loop as new_uvloop  # noqa: PLC0415 - not available on Windows
     except (ImportError, RuntimeError):  # The import fails once the main thread has returned.
+        import asyncio  # noqa: PLC0415 - slow to import
+
         return asyncio.new_event_loop()
     loop = new_uvloop()
     _uvloops[weakref.ref(loop, _uvloops.pop)] = os.getpid()
@@ -720,7 +727,7 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
     return loop
 
 
-def new_background_loop() -> asyncio.AbstractEventLoop:
+def new_background_loop() -> "asyncio.AbstractEventLoop":
     """Return a `new_event_loop` that another thread will run."""
     if not IS_WINDOWS or threading.current_thread() is not threading.main_thread():
         return new_event_loop()
@@ -761,7 +768,7 @@ class _ExitGuard:
                 has_begun.wait(0.005)  # The loop may stop without running the callback.
 
 
-def _pause(loop: asyncio.AbstractEventLoop, has_begun: threading.Event) -> None:
+def _pause(loop: "asyncio.AbstractEventLoop", has_begun: threading.Event) -> None:
     # The pause is not endless, because a later destructor may still wait for the loop. With a
     # callback ready, libuv does not wait between two pauses.
     loop.call_soon(_pause, loop, has_begun)
