@@ -1,5 +1,6 @@
 """A client does not load the code of a node, which would slow down its start."""
 
+import subprocess
 import sys
 
 import pytest
@@ -123,3 +124,23 @@ def test_actors_and_workers_import_no_package_of_a_node(local_cluster: LocalClus
     assert "2" == count
     assert "liferaft.actors" in modules
     assert set() == PACKAGES_OF_A_NODE & set(modules)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("program", "unneeded"),
+    [
+        ("import liferaft.cli.guard", {"asyncio"}),
+        ("from liferaft.cli.main import run; run(['--help'])", {"asyncio", "markdown_it"}),
+        ("import liferaft.cli.commands.status", {"liferaft.admin.admin"}),
+        ("import liferaft.admin.admin", {"liferaft.replicated.machine", "liferaft.cluster.engine"}),
+        ("import liferaft.cli.commands.snapshot", {"liferaft.actors", "importlib.metadata"}),
+    ],
+    ids=["guard", "help", "status", "admin", "snapshot"],
+)
+def test_a_command_does_not_import_what_only_others_need(program: str, unneeded: set[str]) -> None:
+    command = [sys.executable, "-c", f"{program}; import sys; print(*sys.modules)"]
+    modules = subprocess.check_output(command, encoding="utf-8").splitlines()[-1].split()
+
+    assert "liferaft.errors" in modules
+    assert set() == unneeded & set(modules)

@@ -44,9 +44,7 @@ def test_the_help_describes_each_command(capsys: pytest.CaptureFixture[str]) -> 
     text = " ".join(capsys.readouterr().out.replace("│", " ").split())
 
     assert 0 == status
-    assert [] == [
-        name for name, (_, help_) in main.COMMANDS.items() if help_.replace("`", "") not in text
-    ]
+    assert [] == [name for name, (_, help_) in main.COMMANDS.items() if help_ not in text]
 
 
 def test_the_help_of_a_command_is_its_docstring(capsys: pytest.CaptureFixture[str]) -> None:
@@ -159,3 +157,12 @@ def test_user_code_has_a_garbage_collector_and_a_node_no_frozen_objects(
     printed = subprocess.check_output(command, cwd=tmp_path, stderr=subprocess.STDOUT, text=True)
 
     assert f"True {is_frozen}\n" == printed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("line", ["snapshot", "snapshot --help"])
+def test_the_help_describes_subcommands_that_are_imported_on_demand(line: str) -> None:
+    # In a new process, because this one may have imported them already.
+    command = [sys.executable, "-m", "liferaft", *line.split()]
+
+    assert "Restore a backup" in subprocess.check_output(command, encoding="utf-8")
