@@ -245,8 +245,15 @@ class Stuck:
         assert 1 == self.later_count
 
 
-async def test_a_cancellation_ends_the_reading(stub, sink):
-    stuck = Stuck(sink)
+@pytest.fixture
+def stuck(sink, monkeypatch):
+    # No limit may end the read in which the iterator waits.
+    monkeypatch.setattr(Sender, "read_ahead_bytes", CHUNK_BYTES)
+    monkeypatch.setattr(streams, "READ_AHEAD_TIME", DEADLINE)
+    return Stuck(sink)
+
+
+async def test_a_cancellation_ends_the_reading(stub, stuck):
     address = core_of(stub).connection.address_text
     async with liferaft.aconnect(Sink, address) as awaited:
         call = asyncio.ensure_future(awaited.report(stuck.numbers()))
@@ -256,9 +263,7 @@ async def test_a_cancellation_ends_the_reading(stub, sink):
         await asyncio.to_thread(stuck.check_end, stub)
 
 
-def test_ctrl_c_ends_the_reading(stub, sink, monkeypatch):
-    stuck = Stuck(sink)
-
+def test_ctrl_c_ends_the_reading(stub, stuck, monkeypatch):
     def interrupted(items):
         if threading.current_thread() is not main:
             return take(items)
