@@ -90,6 +90,8 @@ class QueryContext:
         self.generation = 0
         self.rules = LEVEL
         """See `CommandContext.rules`."""
+        self.wakeups: Wakeups | None = None
+        """Those of the node. In a unit test, no query waits."""
         self.leader_part: object = None
         """That of the running object; see `serving.leader_part`."""
         self.shows_tracebacks: Callable[[], bool] = lambda: True

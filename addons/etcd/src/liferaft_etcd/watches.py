@@ -10,7 +10,6 @@ live, before the feed's revision if that is higher. Only complete revisions are 
 
 import asyncio
 import itertools
-from bisect import bisect_left
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from operator import attrgetter
@@ -18,6 +17,7 @@ from typing import Any, Final
 
 from liferaft.errors import DeadlineExceeded
 from liferaft.recipes.errors import Compacted
+from liferaft.recipes.key_ranges import KeyRange, KeyRanges, limit_of
 from liferaft.recipes.kv import KeyEvent, Status
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft_etcd.backend import REQUEST_BYTES_MAX, Backend, end_of, key_value
@@ -55,6 +55,10 @@ class _Watcher:
     wants_progress: bool
     is_idle: bool = True
     catching_up: asyncio.Task[None] | None = None
+
+    @property
+    def keys(self) -> KeyRange:
+        return self.start, limit_of(self.start, self.end)
 
     def wants(self, event: KeyEvent) -> bool:
         return (_NO_DELETE if event.is_delete else _NO_PUT) not in self.filters
@@ -112,8 +116,7 @@ class Feed:
         """The streams with a progress request, and the revision that the answer must reach."""
         self.catching_up: Final = asyncio.Semaphore(CATCHING_UP_MAX)
         self._streams: set[_Watchers] = set()
-        self._of_key: dict[bytes, set[_Watcher]] = {}
-        self._of_range: dict[tuple[bytes, bytes], set[_Watcher]] = {}
+        self._live = KeyRanges[_Watcher]()
         self._reading: asyncio.Task[None] | None = None
 
     async def watch(self, stream: Stream) -> None:
@@ -141,21 +144,11 @@ class Feed:
     def add(self, watcher: _Watcher) -> None:
         """Make a watcher live. It must not be behind the feed."""
         assert watcher.revision >= self.revision
-        index, key = self._place_of(watcher)
-        index.setdefault(key, set()).add(watcher)
+        self._live.add(watcher.keys, watcher)
 
     def discard(self, watcher: _Watcher) -> None:
         """Stop serving a watcher, if it is live."""
-        index, key = self._place_of(watcher)
-        if (equal := index.get(key)) is not None:
-            equal.discard(watcher)
-            if not equal:
-                del index[key]
-
-    def _place_of(self, watcher: _Watcher) -> tuple[dict[Any, set[_Watcher]], object]:
-        if watcher.end is None:
-            return self._of_key, watcher.start
-        return self._of_range, (watcher.start, watcher.end)
+        self._live.discard(watcher.keys, watcher)
 
     async def _read(self) -> None:
         try:
@@ -165,8 +158,7 @@ class Feed:
                 except Compacted as error:
                     # The history has moved past the feed. Each live watcher finds out for itself
                     # whether it has missed a change.
-                    groups = *self._of_range.values(), *self._of_key.values()
-                    for watcher in list(itertools.chain(*groups)):
+                    for watcher in list(itertools.chain(*self._live.items.values())):
                         watcher.stream.fall_behind(watcher, self.revision)
                     self.revision = max(self.revision + 1, error.oldest)
         except Exception as error:  # noqa: BLE001 - each stream raises it
@@ -179,19 +171,14 @@ class Feed:
         events, following = await _next_revisions(
             self.backend, b"", b"", self.revision, may_wait=True
         )
-        places: dict[bytes, list[int]] = {}
-        for place, event in enumerate(events):
-            places.setdefault(event.entry.key, []).append(place)
-        keys = sorted(places)
-        matches = [(self._of_key[key], places[key]) for key in keys if key in self._of_key]
-        for (start, end), watchers in self._of_range.items():
-            found = keys[bisect_left(keys, start) : bisect_left(keys, end) if end else None]
-            if found:
-                matches.append((watchers, sorted(each for key in found for each in places[key])))
-        for watchers, matching in matches:
-            for watcher in list(watchers):
-                own = map(events.__getitem__, matching)
-                if revision := watcher.stream.send_events(watcher, own, following):
+        # Watchers of one range share their list, because thousands may follow a busy prefix.
+        matches: dict[KeyRange, list[KeyEvent]] = {}
+        for event in events:
+            for keys in self._live.containing(event.entry.key):
+                matches.setdefault(keys, []).append(event)
+        for keys, matching in matches.items():
+            for watcher in list(self._live.items.get(keys, ())):
+                if revision := watcher.stream.send_events(watcher, matching, following):
                     watcher.stream.fall_behind(watcher, revision)
         self.revision = following
         for stream in list(self.awaiting_progress):

@@ -32,7 +32,7 @@ from liferaft.replicated.blob import LOADED
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.query_guard import QueryGuard
 from liferaft.replicated.serving.query_queue import QueryQueue
-from liferaft.replicated.wakeups import Keys, named_keys
+from liferaft.replicated.wakeups import Keys, RangeKey, named_keys
 from liferaft.rpc.context.reads import READ_MODE_MARK, SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.transport.frames import joined
@@ -269,9 +269,13 @@ class WaitingQueries:
             del self._by_key[key][group]
             if not self._by_key[key]:
                 del self._by_key[key]
+                if type(key) is RangeKey:
+                    key.feed.remove(key)
         self._stored_bytes += KEY_BYTES * (len(keys) - len(group.keys))
         group.keys = keys
         for key in keys:
+            if type(key) is RangeKey and key not in self._by_key:
+                key.feed.add(key)
             self._by_key.setdefault(key, {})[group] = None
         if not keys:
             self._keyless[group] = None
@@ -310,6 +314,8 @@ class WaitingQueries:
         if wakeups.wakes_all:
             wakeups.wakes_all = False
             self._woken.update(dict.fromkeys(self._groups.values()))
+        for feed in wakeups.feeds.values():
+            feed.wake()
         if wakeups.changed:
             for key in wakeups.changed:
                 self._woken.update(self._by_key.get(key, {}))
@@ -438,6 +444,8 @@ class WaitingQueries:
                 continue
             if LOADED in group.keys:
                 continue  # The end of the read wakes it.
+            if any(type(key) is RangeKey for key in group.keys):
+                continue  # Its feed wakes it, but not for each empty page that it could return.
             query = group.query
             if self._evaluate(query).answer(group.seen) is not None:
                 raise InvariantViolated(
