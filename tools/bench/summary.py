@@ -178,8 +178,9 @@ TOPICS: Final = (
     Topic(
         "An idle cluster",
         """
-        Nodes exchange messages even when no client calls them. Here, three new nodes run with
-        default settings, without TLS, and without worker processes for actors.
+        Nodes exchange messages even when no client calls them. Here, three nodes have served their
+        first client. They run with default settings, without TLS, and without worker processes for
+        actors.
         """,
         tuple(Row(case, "idle", case, "cost") for case in (IDLE_CPU, IDLE_MEMORY, IDLE_TRAFFIC)),
         {"etcd": ("etcd",)},

@@ -74,6 +74,9 @@ class Inbox:
                 table.addresses.note_forwarded(node_id, address)
                 self._connect(node_id)
         table.note_acknowledged(source.disk_id, messages, delivery.stored)
+        if source.level:
+            table.confirmed_code[peer] = delivery.known_code
+            source = table.with_code(peer, source)
         if table.note_message(peer, source, self._driver):
             self._on_info(peer, source)
         if source.level:

@@ -478,18 +478,23 @@ class Peers:
         table = self._member_table
         if not (table.cluster and messages):
             return
+        if not self._connections.is_connected(target):
+            # The target may be restarting. Its first message should have the code, so that it ends
+            # at once if its own code is outdated.
+            table.confirmed_code.pop(target, None)
         disk_id = table.disks.get(target, "")
         for message in messages:
             if message.source != table.node_id:
                 break
         else:
             envelope = encode_envelope(
-                table.own,
+                table.own_for(target),
                 disk_id,
                 messages,
                 acknowledged=table.acknowledged(target),
                 moved=table.addresses.announced,
                 stored=table.stored,
+                known_code=table.code_checksums.get(target),
             )
             connections.deliver(target, table.cluster, envelope, data)
             return

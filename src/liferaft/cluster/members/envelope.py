@@ -5,6 +5,12 @@ which carries it, stays the same in all versions. The envelope and the messages 
 that may get more fields at the end: a reader ignores unknown fields, and uses the defaults of
 missing ones. Messages of an unknown kind are dropped.
 
+The description of a node's code is larger than the rest of a heartbeat, and rarely changes. So each
+envelope has the checksum of the description that its sender holds of its receiver (`known_code`),
+and a node omits its description while that checksum is right. After a change, a lost message or a
+restart, the checksums differ until the description has arrived. A node of 0.1.0 sends no checksum,
+so it always gets the description.
+
 The data of a large entry is sent as a separate argument, outside the envelope
 (`detach_large_data`), because encoding it would copy it several times on the event loop.
 """
@@ -31,7 +37,7 @@ class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
     - `level`: the feature level of its program. It is 0 if another node forwards the message.
     - `address`: the address for other nodes, empty if unknown. The receiver needs it to reply if
       its own log does not contain this address yet.
-    - `code`: the encoded `active_code.CodeReport`. The receiver decodes it only when it changes.
+    - `code`: the encoded `active_code.CodeReport`, empty if the receiver already has it.
     - `boot_id`: a random number, drawn at each start of the node.
     - `is_eligible`: whether the node should lead; see `raft.events.FitnessChanged`.
     - `headroom_bytes`: the space that its volume has for actors, None if it is ample; see `space`.
@@ -55,6 +61,7 @@ class _Envelope(msgspec.Struct, frozen=True, array_like=True):
     acknowledged: EntryId = NOTHING
     moved: dict[NodeId, str] = {}
     stored: EntryId = NOTHING
+    known_code: int | None = None
 
 
 class _RawEnvelope(msgspec.Struct, frozen=True, array_like=True):
@@ -66,6 +73,7 @@ class _RawEnvelope(msgspec.Struct, frozen=True, array_like=True):
     acknowledged: EntryId = NOTHING
     moved: dict[NodeId, str] = {}
     stored: EntryId = NOTHING
+    known_code: int | None = None
 
 
 class Delivery(msgspec.Struct, frozen=True):
@@ -76,6 +84,7 @@ class Delivery(msgspec.Struct, frozen=True):
     source has synced to its own disk as a leader.
 
     `moved` has addresses that other nodes announced to the source and that are not in the log yet.
+    `known_code` is the checksum of the target's `NodeInfo.code` as the source knows it.
     """
 
     source: NodeInfo
@@ -84,6 +93,7 @@ class Delivery(msgspec.Struct, frozen=True):
     acknowledged: EntryId = NOTHING
     moved: Mapping[NodeId, str] = {}
     stored: EntryId = NOTHING
+    known_code: int | None = None
     unknown: int = 0
 
 
@@ -102,9 +112,12 @@ def encode_envelope(
     acknowledged: EntryId = NOTHING,
     moved: dict[NodeId, str] | None = None,
     stored: EntryId = NOTHING,
+    known_code: int | None = None,
 ) -> bytes:
     """Return the envelope with these messages."""
-    return _encode(_Envelope(source, target_disk, messages, acknowledged, moved or {}, stored))
+    return _encode(
+        _Envelope(source, target_disk, messages, acknowledged, moved or {}, stored, known_code)
+    )
 
 
 def detach_large_data(message: Message) -> tuple[Message, bytes]:
@@ -137,6 +150,7 @@ def decode_envelope(envelope: bytes | memoryview, data: bytes = b"") -> Delivery
             found.acknowledged,
             found.moved,
             found.stored,
+            found.known_code,
         )
     return _with_data(delivery, data) if data else delivery
 
@@ -169,5 +183,6 @@ def _decode_known_messages(envelope: bytes | memoryview) -> Delivery:
         found.acknowledged,
         found.moved,
         found.stored,
+        found.known_code,
         unknown,
     )
