@@ -106,4 +106,6 @@ def shortened(text: str, length_max: int = 80) -> str:
 
 def printable(text: str) -> str:
     """Escape the characters that would break a line or control the terminal."""
+    if text.isprintable():  # The loop would be most of the cost of a long listing.
+        return text
     return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
