@@ -23,5 +23,8 @@ its failed call from the status."""
 EXACT_VALUES_LEVEL: Final = 4
 """From these rules on, commands and queries encode values with `serialization.corrections`."""
 
+SUMMARY_LEVEL: Final = EXACT_VALUES_LEVEL
+"""From this level on, the members ask each other for a `StatusSummary`, not the whole status."""
+
 LEVEL: Final = EXACT_VALUES_LEVEL
 """The level of this program. Raise it if older programs would misunderstand a new feature."""

@@ -1,4 +1,4 @@
-"""Asks each other member for its status once a second.
+"""Asks each other member for a summary of its status once a second.
 
 Raft's messages cannot replace this: followers do not talk to each other, and one-way messages have
 no round-trip time. The answers also tell a follower how far it lags, for /readyz, and which names
@@ -13,10 +13,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.questions import QUESTION_TIMEOUT
-from liferaft.cluster.status.report import Histogram, NodeStatus, StatusSource
+from liferaft.cluster.status.report import Histogram, NodeStatus, StatusSummary
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError
+from liferaft.levels import SUMMARY_LEVEL
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
 
@@ -27,20 +29,22 @@ class Links:
     """The last answers of the other members, and their round-trip times.
 
     `others` returns the addresses of the other members, and `connect` connects to one. `on_status`
-    is called with each answer.
+    is called with each answer. `level` returns the feature level of the cluster.
     """
 
     def __init__(
         self,
         others: Callable[[], dict[NodeId, str]],
-        connect: Callable[[str], AbstractAsyncContextManager[StatusSource]],
-        on_status: Callable[[NodeStatus], None],
+        connect: Callable[[str], AbstractAsyncContextManager[NodeAdmin]],
+        on_status: Callable[[StatusSummary], None],
+        level: Callable[[], int],
     ) -> None:
-        self.statuses: Final[dict[NodeId, NodeStatus]] = {}
+        self.statuses: Final[dict[NodeId, StatusSummary]] = {}
         """The answers of the members that answered the last request."""
         self._others = others
         self._connect = connect
         self._on_status = on_status
+        self._level = level
         self._last: dict[NodeId, float] = {}
         self._round_trip = Histogram()
 
@@ -73,11 +77,14 @@ class Links:
         finally:
             self.statuses.pop(node_id, None)
 
-    async def _ask(self, node_id: NodeId, source: StatusSource) -> None:
+    async def _ask(self, node_id: NodeId, source: NodeAdmin) -> None:
         began = time.perf_counter()  # The clock of uvloop has only milliseconds.
         try:
             with deadline(QUESTION_TIMEOUT):
-                status = await source.status()
+                if self._level() >= SUMMARY_LEVEL:
+                    status = await source.summary()
+                else:
+                    status = StatusSummary.of(await source.status())
         except LiferaftError:
             status = None  # `NodeStatus.peers` has the reason.
         if status is None or status.node_id != node_id:

@@ -12,7 +12,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from liferaft.cluster.status.problems import ProblemKind
-from liferaft.cluster.status.report import Member, Membership, MemberState, NodeStatus
+from liferaft.cluster.status.report import (
+    Member,
+    Membership,
+    MemberState,
+    NodeStatus,
+    StatusSummary,
+)
 from liferaft.raft.configuration import members
 from liferaft.raft.core import RaftCore
 from liferaft.raft.state import FollowerStatistics
@@ -93,7 +99,9 @@ def _follower_state(core: RaftCore, follower: FollowerStatistics, now: float) ->
 # The members by their own statuses.
 
 
-def judge_members(leader: NodeStatus, statuses: Mapping[NodeId, NodeStatus]) -> Membership:
+def judge_members(
+    leader: NodeStatus, statuses: Mapping[NodeId, NodeStatus | StatusSummary]
+) -> Membership:
     """Combine the leader's view with the `statuses` of the members that have answered."""
     statuses = {**statuses, leader.node_id: leader}
     listed = tuple(_corrected(each, statuses.get(each.node_id)) for each in leader.members)
@@ -122,7 +130,7 @@ def failure_tolerance(
     return min(sum(each in working for each in half) - (len(half) // 2 + 1) for half in halves)
 
 
-def _corrected(member: Member, own: NodeStatus | None) -> Member:
+def _corrected(member: Member, own: NodeStatus | StatusSummary | None) -> Member:
     """Prefer the member's own report, because heartbeats do not show why it lags.
 
     A member with a full disk answers heartbeats in the old term, but none in a new term, which it
@@ -140,7 +148,7 @@ def _corrected(member: Member, own: NodeStatus | None) -> Member:
     return replace(member, state=state, problem=problems[0])
 
 
-def _largest_connected_group(statuses: Sequence[NodeStatus]) -> list[NodeId]:
+def _largest_connected_group(statuses: Sequence[NodeStatus | StatusSummary]) -> list[NodeId]:
     """Return the largest group of the nodes in which each one reaches each other one.
 
     It is not enough that one node reaches a majority. That node may lack the newest entries, and
