@@ -34,7 +34,7 @@ from typing_extensions import override
 
 from liferaft.errors import ConfigurationError
 
-# `cli.guard` starts once for each job and needs no asyncio, which would be a third of its start.
+# `cli.guard` starts once for each job and needs no asyncio, which is slow to import.
 if TYPE_CHECKING:
     import asyncio
 
