@@ -314,7 +314,7 @@ def test_a_flat_dict_is_sent_although_another_thread_resizes_it() -> None:
 
     def resize(frame: Any, _event: str, _argument: object) -> Any:
         """Do what another thread may do between any two lines of the quick check."""
-        if frame.f_code.co_name != "_are_plain":
+        if frame.f_code.co_name != "are_plain":
             return None
         counts[f"key {len(counts)}"] = 0
         return resize

@@ -84,6 +84,11 @@ PLANTED = {
         "MessagePack list",
         "'result'",
     ),
+    "table": Planted(
+        Edit("_are_valid", "len(key) <= _KEY_LENGTH_MAX", "True"),
+        "MessagePack table",
+        "characters of output",
+    ),
     "array": Planted(
         Edit("read_array", "_check_elements(array)", "pass"), "MessagePack ndarray", "'print'"
     ),

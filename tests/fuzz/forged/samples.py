@@ -210,6 +210,13 @@ _UNTYPED = [
     *(np.arange(2), np.float32(1), np.datetime64("2030-01-01")),
 ]
 
+TABLES: list[list[Any]] = [
+    [{"at": ZONED, "price": Decimal(1), "tags": ["a"]}] * 16,
+    [(1, UUID(int=7), NOW.date(), dt.time(9), dt.timedelta(1), Path("a"))] * 16,
+    [(NAIVE,), (None,), (NOW,), (ZONED,)] * 4,
+]
+"""The results that a server sends as tables."""
+
 SAMPLES: _Samples = {
     **_SINGLE,
     **{GenericAlias(dict, (cls, int)): [{values[0]: 1}] for cls, values in KEYS.items()},

@@ -16,7 +16,7 @@ import pydantic
 from liferaft.errors import ConfigurationError, InvalidArgument
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.digest import encoded_state
-from liferaft.rpc.wire.codec import ArgumentsCodec
+from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec
 from liferaft.serialization.admission import admit
 from liferaft.serialization.arrays import contains_array_type
 from liferaft.serialization.errors import Mismatch, UnsupportedType
@@ -30,7 +30,7 @@ from liferaft.serialization.values import ENCODING_ERRORS, JsonCodec, ValueCodec
 from tests.fuzz.forged import trees
 from tests.fuzz.forged.batch import Step, check_size
 from tests.fuzz.forged.limits import Failure, limit_for
-from tests.fuzz.forged.samples import KEYS, OWN_CLASSES, SAMPLES, STANDARD_KEYS
+from tests.fuzz.forged.samples import KEYS, OWN_CLASSES, SAMPLES, STANDARD_KEYS, TABLES
 from tests.fuzz.forged.trees import Node
 from tests.fuzz.target import Broken
 
@@ -292,6 +292,42 @@ class ValueBatch:
         )
 
 
+class TableBatch(ValueBatch):
+    """The forged tables that a client gets as a result."""
+
+    def __init__(self, parts: list[Node]) -> None:
+        self._result = ResultCodec("method", Any, OWN_CLASSES)
+        super().__init__(Any, MESSAGEPACK, parts)
+        self.name = "MessagePack table"
+
+    def _messagepack_trees(self) -> list[Node]:
+        assert self._result.tables is not None
+        tables = [self._result.tables.pack(rows) for rows in TABLES]
+        assert None not in tables
+        found = [trees.from_messagepack(encode(each)) for each in tables]
+        assert TABLES == [self._result.decode(trees.to_messagepack(each)) for each in found]
+        return found
+
+    def inputs(self, chance: Random) -> Iterator[bytes]:
+        """Also yield each edge value as a key, as a type, and as a cell of each column."""
+        yield from super().inputs(chance)
+        tree = self.trees[0]
+        for path in [(1, 0), (2, 0), *((column, 0) for column in range(3, len(tree)))]:
+            for edge in MESSAGEPACK.edges:
+                yield trees.to_messagepack(trees.replaced(tree, path, edge))
+        yield trees.to_messagepack([tree[0], ["key" * 1000], [None], [100_000] * 2000])
+
+    def decode(self, data: bytes) -> Sequence[Any]:
+        if not is_nested_too_deep(b"\x91" + data):
+            with contextlib.suppress(msgspec.DecodeError, *ENCODING_ERRORS):
+                return (self._result.decode(data),)
+        return ()
+
+    @functools.cached_property
+    def _has_json(self) -> bool:
+        return False  # The batch of `Any` covers that for each cell.
+
+
 def _hash_if_possible(value: object) -> None:
     if not any(is_mutable(type(each)) or type(each).__hash__ is None for each in parts_of(value)):
         hash(value)
@@ -302,4 +338,6 @@ def batches() -> list[ValueBatch]:
     for form in (MESSAGEPACK, JSON):
         parts: list[Node] = []
         found += [ValueBatch(hint, form, parts) for hint in SAMPLES]
+        if form is MESSAGEPACK:
+            found.append(TableBatch([]))
     return [each for each in found if each.trees]

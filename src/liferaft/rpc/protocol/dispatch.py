@@ -50,6 +50,10 @@ class Sender(Protocol):
     """The connection's one-way calls that wait or run. Dispatchers keep this number."""
 
     @property
+    def table_methods(self) -> dict[object, set[str]]:
+        """For each bound dispatcher, the methods whose results the client reads as tables."""
+
+    @property
     def is_at_limit(self) -> bool:
         """Whether the connection has too many calls in flight for another one-way call."""
 

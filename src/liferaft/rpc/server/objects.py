@@ -149,6 +149,12 @@ def visible_description(name: str, dispatcher: Dispatcher, roles: Roles) -> Desc
     return describe_for(name, dispatcher.interface, None if roles is EVERYTHING else roles)
 
 
+def table_methods_for(frame: wire.Bind, dispatcher: Dispatcher) -> set[str]:
+    """Return the methods for which a client asks for tables, and need not convert the result."""
+    same = frame.signatures.items() & dispatcher.interface.signatures.items()
+    return {name for name, _ in same}.intersection(frame.table_methods)
+
+
 def description_for(frame: wire.Bind, dispatcher: Dispatcher, roles: Roles) -> bytes:
     """Return the object's description if the client has other signatures, otherwise `b""`.
 
