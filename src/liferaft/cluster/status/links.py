@@ -13,9 +13,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.questions import QUESTION_TIMEOUT
-from liferaft.cluster.status.report import Histogram, NodeStatus, StatusSummary
+from liferaft.cluster.status.report import Histogram, NodeStatus, StatusSummary, SummarySource
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError
 from liferaft.levels import SUMMARY_LEVEL
@@ -35,7 +34,7 @@ class Links:
     def __init__(
         self,
         others: Callable[[], dict[NodeId, str]],
-        connect: Callable[[str], AbstractAsyncContextManager[NodeAdmin]],
+        connect: Callable[[str], AbstractAsyncContextManager[SummarySource]],
         on_status: Callable[[StatusSummary], None],
         level: Callable[[], int],
     ) -> None:
@@ -77,7 +76,7 @@ class Links:
         finally:
             self.statuses.pop(node_id, None)
 
-    async def _ask(self, node_id: NodeId, source: NodeAdmin) -> None:
+    async def _ask(self, node_id: NodeId, source: SummarySource) -> None:
         began = time.perf_counter()  # The clock of uvloop has only milliseconds.
         try:
             with deadline(QUESTION_TIMEOUT):
