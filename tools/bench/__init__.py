@@ -9,6 +9,7 @@
   starts the servers and connects the clients for both.
 - `rpc` compares many calls in flight with gRPC and RPyC. `rpc_service` defines the measured method;
   `rpc_servers` and `rpc_clients` serve and call it with each library.
+- `everyday` measures reading a range, an upload, a put beside watchers, and `liferaft status`.
 - The package `actors` measures actors, beside Restate and PostgreSQL.
 - `upgrade` measures the pause after a change of a class.
 - `samples` defines the options and the results of a section, and `builds` finds the builds of

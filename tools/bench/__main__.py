@@ -82,9 +82,9 @@ def compare(
     Parameters
     ----------
     sections
-        Any of first-call, large-results, key-value, etcd-api, failover, idle, upgrade, rpc, actors,
-        actor-queries, actor-workers, actor-ceiling and actor-size, or a pattern such as `'actor*'`.
-        The default is all of them.
+        Any of first-call, large-results, key-value, etcd-api, everyday, failover, idle, upgrade,
+        rpc, actors, actor-queries, actor-workers, actor-ceiling and actor-size, or a pattern such
+        as `'actor*'`. The default is all of them.
     rounds
         Number of times that each system is measured. The sections first-call, large-results and
         key-value are run three times with new servers, and each run has this number of rounds.

@@ -1,4 +1,4 @@
-"""Servers and blocking clients of each library, for the sections first-call and large-results.
+"""Servers and blocking clients of each library, for the sections with blocking calls.
 
 Each server is a separate process, which for liferaft is `liferaft serve`. In this module,
 `certificates` is a directory, or "" without TLS.
@@ -27,6 +27,7 @@ PACKAGES: Final = {
     "RPyC": ("rpyc",),
     "Pyro5": ("Pyro5",),
     "managers": (),
+    "gRPC": ("grpc",),
     "FastAPI": ("fastapi", "httptools", "httpx", "uvicorn"),
 }
 """The packages that each system needs."""

@@ -85,7 +85,7 @@ _MEASUREMENTS_INTRODUCTION: Final = f"""\
 
 `make bench` repeats these measurements on Linux, and writes this page and
 [its summary](../../{SUMMARY}). It leaves out the systems that are not installed.
-The comparison with etcd needs Debian's packages etcd-server and nghttp2-client.
+The comparison with etcd needs Debian's packages etcd-server, etcd-client and nghttp2-client.
 The section `actors` needs PostgreSQL, and npm to download Restate. To renew only some
 sections, run for example `python -m tools.bench compare 'actor*'` and then
 `python -m tools.bench page . 'actor*'`.

@@ -22,10 +22,11 @@ import msgspec
 
 from liferaft.rpc.transport.tls import Tls
 from liferaft.system.operating_system import new_event_loop
-from tools.bench.rpc_service import HOST, Counter, Order, OrderBook, Orders, Receipt
+from tools.bench.rpc_service import HOST, Counter, Order, OrderBook, Orders, Receipt, Sink
 from tools.bench.shapes import Catalog, Product, ProductModel, SqlRow
 
 GRPC_METHOD: Final = "/bench.Orders/Place"
+GRPC_UPLOAD: Final = "/bench.Sink/Upload"
 MANAGER_KEY: Final = b"benchmark"
 
 encode = msgspec.msgpack.Encoder().encode
@@ -158,14 +159,16 @@ def serve_fastapi(print_port: Callable[[int], None]) -> None:
 
 
 def serve_grpc(print_port: Callable[[int], None]) -> None:
-    """Serve orders with grpcio in threads."""
+    """Serve orders and uploads with grpcio in threads."""
     import grpc  # type: ignore[import-untyped] # noqa: PLC0415 - as above
 
     def place(order: Order, _context: object) -> Receipt:
         return Receipt(order.number, order.customer, order.note, order.amounts)
 
+    upload = grpc.stream_unary_rpc_method_handler(lambda items, _: b"%d" % Sink().upload(items))
+    uploads = grpc.method_handlers_generic_handler("bench.Sink", {"Upload": upload})
     server = grpc.server(ThreadPoolExecutor(8))
-    server.add_generic_rpc_handlers((_handlers(grpc, place),))
+    server.add_generic_rpc_handlers((_handlers(grpc, place), uploads))
     port = server.add_insecure_port(f"{HOST}:0")
     server.start()
     print_port(port)

@@ -1,5 +1,6 @@
 """The interface and the dataclasses of the RPC benchmark."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -66,6 +67,14 @@ class AsyncCounter:
         """Add to the value, and return it."""
         self.value += amount
         return self.value
+
+
+class Sink:
+    """Receives uploads."""
+
+    def upload(self, items: Iterator[bytes]) -> int:
+        """Return the number of items."""
+        return sum(1 for _ in items)
 
 
 class OrderBook:

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from tools.bench.actors.calls import LOADS
+from tools.bench.everyday import PUT, RANGE, STATUS, UNWATCHED, UPLOAD
 from tools.bench.large_results import CASES
 from tools.bench.replication import ETCD_CPP, ETCD_PYTHON, IDLE_CPU, IDLE_MEMORY, IDLE_TRAFFIC
 
@@ -158,6 +159,18 @@ TOPICS: Final = (
         ),
         {ETCD_PYTHON: (ETCD_PYTHON,), ETCD_CPP: (ETCD_CPP,), "PySyncObj": ("PySyncObj",)},
         rivals=2,
+    ),
+    Topic(
+        "Ranges, uploads, watchers and commands",
+        """
+        The table shows the **milliseconds per operation** for a blocking client and values of 100
+        bytes. The keys are read with `Store.items`, and from etcd with a Python client. The upload
+        passes an iterator to a remote method. The commands are `liferaft status` and
+        `etcdctl endpoint status`. The put is compared with a put in the same cluster of liferaft
+        while it has no watchers.
+        """,
+        tuple(Row(case, "everyday", case, "time") for case in (RANGE, UPLOAD, STATUS, PUT)),
+        {each: (each,) for each in ("etcd", "gRPC", UNWATCHED)},
     ),
     Topic(
         "Failover",
