@@ -182,7 +182,7 @@ def test_a_watcher_that_has_missed_no_change_continues_after_a_compaction(
 def test_a_watcher_of_the_past_gets_all_its_changes_or_an_error(
     lab: Lab, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr("liferaft.recipes.kv._SPANS_MAX", 8)
+    monkeypatch.setattr("liferaft.recipes.kv_watchers._SPANS_MAX", 8)
     draw, written, continued = random.Random(seed), list[tuple[int, bytes]](), 0
     lab.stub.keep_history(changes=3)
 

@@ -1,15 +1,19 @@
 """A change wakes exactly the watchers of its key, and a quiet watcher survives compactions."""
 
 import asyncio
+import gc
 import random
+import weakref
 from collections import Counter
 
 import pytest
 
 import liferaft
-from liferaft.recipes import Delete, KeyValue, Put, Transaction, kv
+from liferaft.errors import NotYet
+from liferaft.recipes import Delete, KeyValue, Put, Transaction, kv, kv_watchers
 from liferaft.recipes.key_ranges import KeyRanges
 from liferaft.replicated.object_api import QueryContext, running_in
+from liferaft.replicated.wakeups import Wakeups, named_keys
 from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import simulated
 from tests.replicated.board import waiting_on
@@ -49,8 +53,9 @@ async def end_all(watchers):
 async def test_watchers_get_their_changes_at_once_and_can_always_resume(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr(kv, "_SPANS_MAX", 8)
-    monkeypatch.setattr(kv, "_PROGRESS_CHANGES", 6)
+    monkeypatch.setattr(kv_watchers, "_SPANS_MAX", 8)
+    monkeypatch.setattr(kv, "PROGRESS_CHANGES", 6)
+    monkeypatch.setattr(kv_watchers, "PROGRESS_CHANGES", 6)
     draw = random.Random(seed)
     stub = stub_of(cluster, KeyValue)
     await stub.keep_history(changes=12)
@@ -107,7 +112,7 @@ async def test_a_quiet_watcher_sleeps_through_many_puts_and_a_change_of_the_lead
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     evaluations = Counter()
-    look_up = kv._Watchers.look_up
+    look_up = kv_watchers.Watchers.look_up
 
     def counted(watchers, key):
         evaluations[key.start] += 1
@@ -117,7 +122,7 @@ async def test_a_quiet_watcher_sleeps_through_many_puts_and_a_change_of_the_lead
         for batch in range(12):
             await stub.put_each([(b"busy/%d/%d" % (batch, n), b"", 0) for n in range(128)])
 
-    monkeypatch.setattr(kv._Watchers, "look_up", counted)
+    monkeypatch.setattr(kv_watchers.Watchers, "look_up", counted)
     stub = stub_of(cluster, KeyValue)
     await stub.keep_history(changes=600)
     watcher = Watcher(stub, b"quiet/", kv.end_of(b"quiet/"), 2)
@@ -145,6 +150,106 @@ async def test_a_change_that_is_dropped_at_once_ends_its_watch(cluster: Simulate
 
     with pytest.raises(kv.Compacted):
         await asyncio.wait_for(watcher.task, 1)
+
+
+@simulated("KeyValue")
+async def test_a_watcher_whose_page_ends_inside_a_revision_survives_its_compaction(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(kv, "PAGE_BYTES_MAX", 100)
+    stub = stub_of(cluster, KeyValue)
+    watcher = Watcher(stub, b"a", None, 2)
+    await asyncio.sleep(0.5)
+    await stub.transact(Transaction([], [Put(b"a", bytes(101)), Put(b"b", b"")]))
+    await asyncio.sleep(0.5)
+    await stub.compact(await stub.put(b"b", b""))
+    await asyncio.sleep(kv.COMPACTION_DELAY + 1)
+
+    assert [(2, b"a")] == watcher.events
+    assert not (await stub.changes(*watcher.range, *watcher.cursor, may_wait=False)).events
+    await end_all([watcher])
+
+
+# With eight spans, those of the first two keys are joined over the key b"a/1".
+AROUND = [b"a/0", b"a/2", *(bytes([each]) for each in b"bcdefghijklmnopqrstuvwxyz")]
+
+
+@simulated("KeyValue")
+async def test_an_exposed_watcher_gets_a_new_revision_before_compacted_changes_are_dropped(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(kv_watchers, "_SPANS_MAX", 8)
+    stub = stub_of(cluster, KeyValue)
+    watcher = Watcher(stub, b"a/1", None, 2)
+    await asyncio.sleep(0.5)
+    await stub.put_each([(key, b"", 0) for key in AROUND])
+    await stub.compact(await stub.put(b"z", b""))
+    await asyncio.sleep(0.5)
+    await end_all([watcher])
+    await asyncio.sleep(kv.COMPACTION_DELAY + 1)
+
+    with pytest.raises(kv.Compacted):
+        await stub.changes(*watcher.range, 2, may_wait=False)
+    assert not (await stub.changes(*watcher.range, *watcher.cursor, may_wait=False)).events
+
+
+def node_context():
+    context = QueryContext()
+    context.wakeups = Wakeups()
+    return context
+
+
+def wait_for_changes(context, store, key):
+    """Let a watcher of a key wait as a node does, and return the feed of the store."""
+    token = named_keys.set(keys := {})
+    with running_in(context), pytest.raises(NotYet):
+        store.changes(key, None, 2)
+    named_keys.reset(token)
+    [awaited] = keys
+    awaited.feed.add(awaited)
+    return awaited.feed
+
+
+def test_a_watcher_that_is_woken_only_after_the_drop_has_missed_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(kv_watchers, "_SPANS_MAX", 8)
+    store, context = KeyValue(), node_context()
+    feed = wait_for_changes(context, store, b"a/1")
+    store.put_each([(key, b"", 0) for key in AROUND])
+    feed.wake()
+    store.keep_history(changes=1)
+    store.put_each([(b"z", b"", 0)] * 8)
+    feed.wake()
+
+    with running_in(QueryContext()), pytest.raises(kv.Compacted):
+        store.changes(b"a/1", None, 2)
+    with running_in(context):
+        assert not store.changes(b"a/1", None, 2).events
+
+
+def test_a_node_keeps_no_store_that_a_snapshot_has_replaced() -> None:
+    store, context = KeyValue(), node_context()
+    wait_for_changes(context, store, b"a")
+    replaced = weakref.ref(store)
+    del store
+    context.wakeups.note_new_state()
+    gc.collect()
+
+    assert replaced() is None
+
+
+def test_a_subclass_may_have_its_own_history() -> None:
+    class Audited(KeyValue):
+        def __init__(self) -> None:
+            super().__init__()
+            self._history = []
+
+    store = Audited()
+    store.put(b"a", b"")
+
+    with running_in(node_context()):
+        assert 1 == len(store.changes(b"a", None, 2).events)
 
 
 def test_key_ranges_keep_nothing_of_removed_items() -> None:

@@ -16,7 +16,7 @@ and embedded nodes.
 The helpers are in the package `helpers`. `errors` has the exceptions, `table` the sorted tables
 that hold large states, `quota` the limit on their memory, and `todo` the to-do list of the
 documentation. `job_json` shows a job as JSON. `registry` finds servers by name, on `Coordination`.
-`key_ranges` finds the watchers of a key.
+`kv_watchers` wakes the watchers of `kv`, and `key_ranges` finds those of a key.
 `liferaft.node.catalog` lists the classes. Read `counter` first: it is the shortest.
 """
 
