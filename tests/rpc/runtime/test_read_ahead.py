@@ -53,6 +53,10 @@ class Sink:
         finally:
             self.has_ended.set()
 
+    def count_later(self, to: int) -> Iterator[int]:
+        self.may_return.wait(DEADLINE)
+        yield from range(to)
+
     def wait_for(self, number: int) -> None:
         while self.received.get(timeout=DEADLINE) != number:
             pass
@@ -305,3 +309,36 @@ async def test_closing_the_stream_of_acall_closes_the_generator(stub, sink):
     await numbers.aclose()
 
     assert await asyncio.to_thread(sink.has_ended.wait, DEADLINE)
+
+
+async def test_a_cancelled_wait_loses_no_item_of_the_stream_of_acall(stub, sink):
+    numbers = await liferaft.acall(stub.count_later, 3)
+    waiting = asyncio.ensure_future(anext(numbers))
+    await asyncio.sleep(0)
+    waiting.cancel()
+    await asyncio.wait([waiting])
+    sink.may_return.set()
+
+    assert [number async for number in numbers] == [0, 1, 2]
+
+
+def test_the_stream_of_acall_outlives_an_event_loop(stub):
+    numbers = asyncio.run(liferaft.acall(stub.count, 3))
+
+    async def take():
+        return await anext(numbers, None)
+
+    assert [asyncio.run(take()) for _ in range(4)] == [0, 1, 2, None]
+
+
+async def test_two_tasks_can_share_the_stream_of_acall(stub, sink):
+    numbers = await liferaft.acall(stub.count_later, MANY)
+
+    async def read():
+        return [number async for number in numbers]
+
+    both = asyncio.gather(read(), read())
+    await asyncio.sleep(0)
+    sink.may_return.set()
+
+    assert list(range(MANY)) == sorted(itertools.chain(*await both))
