@@ -18,10 +18,12 @@ from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
+from msgspec.msgpack import Ext
 
 import liferaft
 from liferaft.rpc.wire.codec import ResultCodec
 from liferaft.serialization import values
+from liferaft.serialization.admission import admit_on_node
 from liferaft.serialization.converters import collections, untyped
 from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.errors import Mismatch
@@ -198,7 +200,7 @@ def test_a_table_has_the_values_of_its_rows(seed):
             count += 1
             with one_by_one():
                 expected = codec.decode(encode(codec.pack(rows)))
-            assert picture(expected) == picture(codec.decode(encode(table)))
+            assert picture(expected) == picture(codec.decode(encode(table), tables=codec.tables))
     assert count > 10
 
 
@@ -355,3 +357,142 @@ def test_rows_in_the_key_of_a_dict_keep_their_form():
     value = {((1, Decimal(1)),) * COUNT: 1}
 
     check_codec(ValueCodec(dict[tuple, int]), value, Random(0))
+
+
+def test_the_sender_refuses_a_huge_decimal_in_the_key_of_a_field():
+    cls = pydantic.create_model("Model", counts=dict[Decimal, int])
+
+    with pytest.raises(Mismatch, match="exponent"):
+        ValueCodec(cls).pack(cls(counts={Decimal("1e999"): 1}))
+
+
+def test_the_sender_refuses_a_model_whose_own_new_fails_for_the_receiver():
+    class Made(pydantic.BaseModel):
+        number: int
+
+        def __new__(cls, *, number):  # pydantic passes no arguments when it validates a dict.
+            return super().__new__(cls)
+
+    with pytest.raises(Mismatch, match="number"):
+        ValueCodec(Made).pack(Made(number=1))
+
+
+class Tree(pydantic.BaseModel):
+    branches: list["Tree"] = []
+
+
+class InvalidDefault(pydantic.BaseModel):
+    size: pydantic.PositiveInt = 0
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "mode"),
+    [
+        (InvalidDefault, InvalidDefault(), Mode.CALL),
+        (Part | int, Part(size=1), Mode.CALL),
+        (Tree, Tree(), Mode.CALL),
+        (Part, Part.model_construct(size=-1), Mode.STATE),
+    ],
+    ids=["invalid default", "tagged union", "cycle", "state"],
+)
+def test_no_time_is_spent_on_a_check_that_cannot_replace_the_round_trip(hint, value, mode):
+    codec = ValueCodec(hint, mode=mode)
+
+    with mock.patch.object(values, "are_restored", side_effect=AssertionError):
+        assert value == codec.decode(encode(codec.pack(value)))
+
+
+def test_the_field_of_a_model_may_have_any_name():
+    cls = pydantic.create_model("Model", **{"unit-price": (int, 0), "class": (int, 0)})
+    models = [cls(**{"unit-price": 1, "class": 2})] * COUNT
+    codec = ValueCodec(list[cls])
+
+    assert models == codec.decode(encode(codec.pack(models)))
+
+
+def test_the_codec_of_a_standard_type_runs_once_and_in_order_also_before_an_error():
+    calls = []
+    rows = [(UUID(int=number), UUID(int=number + 1)) for number in range(0, 40, 2)]
+
+    def to_text(value):
+        calls.append(value.int)
+        if value.int == 40:
+            raise ValueError("too large")
+        return str(value.int)
+
+    def from_text(text):
+        calls.append(int(text))
+        return UUID(int=int(text))
+
+    with mock.patch.dict(untyped.CODECS):
+        liferaft.codec(UUID, to_text, from_text)
+        codec = ValueCodec(Any)
+        data = encode(codec.pack(rows))
+        assert list(range(40)) == calls
+
+        calls.clear()
+        with pytest.raises(ValueError, match="too large"):
+            codec.pack([*rows, (UUID(int=40), UUID(int=41))])
+        assert list(range(41)) == calls
+
+        calls.clear()
+        with pytest.raises(ValueError, match="xx"):
+            codec.decode(data.replace(b"39", b"xx"))
+        assert list(range(39)) == calls
+
+
+@pytest.mark.parametrize("name", [b"Decimal", b"UUID", b"date", b"datetime", b"timedelta"])
+def test_a_column_of_named_values_that_are_no_text_equals_its_cells(name):
+    for cell in (1, 0.5, None, b"a" * 16, UTC, [], {"a": 1}, [Ext(2, name), "1"]):
+        check_same(ValueCodec(Any).decode, encode([{"a": [Ext(2, name), cell]}] * COUNT))
+
+
+class Price(pydantic.BaseModel):
+    amount: Decimal
+
+
+IN_ORDER = pydantic.Field(union_mode="left_to_right")
+
+
+@pytest.mark.parametrize(
+    ("hint", "make"),
+    [
+        (Decimal, Decimal),
+        (Annotated[Decimal | str, IN_ORDER], str),
+        (Annotated[Price | dict[str, str], IN_ORDER], lambda text: {"amount": text}),
+    ],
+    ids=["field", "text in a union", "dict in a union"],
+)
+def test_a_node_refuses_a_huge_decimal_in_a_long_list_of_models(hint, make):
+    cls = pydantic.create_model("Model", price=hint)
+    codec = ValueCodec(list[cls])
+
+    def admit(text):
+        models = [cls.model_construct(price=make(text))] * COUNT
+        return admit_on_node(codec.decode, encode(codec.converter.pack(models)))
+
+    assert COUNT == len(admit("1e9"))
+    with pytest.raises(Mismatch, match="exponent"):
+        admit("1e999999")
+
+
+def test_a_long_list_of_models_imports_no_name():
+    cls = pydantic.create_model("Model", name=pydantic.ImportString[str])
+
+    with pytest.raises(Mismatch, match="would run code"):
+        ValueCodec(list[cls]).decode(encode([{"name": "os.sep"}] * COUNT), is_new=True)
+
+
+def test_the_sender_refuses_an_attribute_that_counts_for_equality_but_is_no_field():
+    class Compared(pydantic.BaseModel):
+        number: int
+        __hash__ = None
+
+        def __eq__(self, other):
+            return vars(self) == vars(other)
+
+    model = Compared(number=1)
+    vars(model)["other"] = 1
+
+    with pytest.raises(Mismatch, match="would change"):
+        ValueCodec(Compared).pack(model)

@@ -19,19 +19,24 @@ PRICES = ["1.50"] * 20
 TABLE = [NAME, ["price"], ["Decimal"], PRICES]
 
 
+def decode(table, hint=Any, mode=Mode.CALL):
+    codec = ResultCodec("method", hint, mode=mode)
+    return codec.decode(encode(table), tables=codec.tables)
+
+
 def test_a_table_has_the_documented_form():
     codec = ResultCodec("method", Any)
     rows = [{"price": Decimal("1.50")}] * 20
 
     assert encode(TABLE) == encode(codec.tables.pack(rows))
-    assert rows == codec.decode(encode(TABLE))
+    assert rows == decode(TABLE)
 
 
 def test_a_table_may_have_many_columns():
     codec = ResultCodec("method", Any)
     rows = [tuple(range(40))] * 20
 
-    assert rows == codec.decode(encode(codec.tables.pack(rows)))
+    assert rows == decode(codec.tables.pack(rows))
 
 
 @pytest.mark.parametrize(
@@ -43,6 +48,7 @@ def test_a_table_may_have_many_columns():
         ([NAME, ["a", "a"], [None, None], PRICES, PRICES], "a different short key"),
         ([NAME, [], [None], PRICES], "a different short key"),
         ([NAME, ["a" * 65], [None], PRICES], "a different short key"),
+        ([NAME, ["é" * 33], [None], PRICES], "a different short key"),
         ([NAME, ["\0"], [None], PRICES], "a different short key"),
         ([NAME, None, [None, None], PRICES, PRICES[1:]], "of one length"),
         ([NAME, ["a"], [None], [None] * 1000], "4 bytes for a row"),
@@ -52,12 +58,12 @@ def test_a_table_may_have_many_columns():
 )
 def test_an_invalid_table_is_refused(table, reason):
     with pytest.raises(Mismatch, match=reason):
-        ResultCodec("method", Any).decode(encode(table))
+        decode(table)
 
 
 def test_the_rows_of_a_table_must_fit_the_annotation():
     with pytest.raises(Mismatch, match="rows are of type `tuple`"):
-        ResultCodec("method", list[tuple]).decode(encode(TABLE))
+        decode(TABLE, list[tuple])
 
 
 @pytest.mark.parametrize(
@@ -88,4 +94,9 @@ def test_an_argument_cannot_be_a_table():
 
 def test_a_stored_result_cannot_be_a_table():
     with pytest.raises(Mismatch, match=r"liferaft\.table"):
-        ResultCodec("method", Any, mode=Mode.STORED_CALL).decode(encode(TABLE))
+        decode(TABLE, mode=Mode.STORED_CALL)
+
+
+def test_a_result_cannot_be_a_table_unless_its_receiver_has_asked():
+    with pytest.raises(Mismatch, match=r"liferaft\.table"):
+        ResultCodec("method", Any).decode(encode(TABLE))

@@ -29,9 +29,9 @@ from liferaft.serialization.standard_types import TEXTUAL
 _NAME: Final = encode(Ext(TYPE_EXTENSION, b"liferaft.table"))
 _CLASSES: Final[dict[str | None, Any]] = {None: Any} | {c.__name__: c | None for c in TEXTUAL}
 
-# With these two limits, a table takes no more memory for its size than other data can, and does not
-# print as a far longer text.
-_KEY_LENGTH_MAX: Final = 64
+# These limit how much a table grows: each row becomes an object, and repeats the keys when it is
+# encoded again. A cell of one byte then takes up to 67 bytes, so a receiver must ask for tables.
+_KEY_LENGTH_MAX: Final = 64  # in bytes of UTF-8
 _ROW_BYTES_MIN: Final = 4
 
 TABLE_BYTES_MIN: Final = columns.ROWS_MIN * _ROW_BYTES_MIN
@@ -130,4 +130,4 @@ class TableCodec:
 
 
 def _are_valid(keys: Iterable[str]) -> bool:
-    return all(len(key) <= _KEY_LENGTH_MAX and key.isprintable() for key in keys)
+    return all(key.isprintable() and len(key.encode()) <= _KEY_LENGTH_MAX for key in keys)

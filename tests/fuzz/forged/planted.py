@@ -85,7 +85,7 @@ PLANTED = {
         "'result'",
     ),
     "table": Planted(
-        Edit("_are_valid", "len(key) <= _KEY_LENGTH_MAX", "True"),
+        Edit("_are_valid", "len(key.encode()) <= _KEY_LENGTH_MAX", "True"),
         "MessagePack table",
         "characters of output",
     ),

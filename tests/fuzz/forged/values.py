@@ -297,6 +297,7 @@ class TableBatch(ValueBatch):
 
     def __init__(self, parts: list[Node]) -> None:
         self._result = ResultCodec("method", Any, OWN_CLASSES)
+        self._decode_table = functools.partial(self._result.decode, tables=self._result.tables)
         super().__init__(Any, MESSAGEPACK, parts)
         self.name = "MessagePack table"
 
@@ -305,7 +306,7 @@ class TableBatch(ValueBatch):
         tables = [self._result.tables.pack(rows) for rows in TABLES]
         assert None not in tables
         found = [trees.from_messagepack(encode(each)) for each in tables]
-        assert TABLES == [self._result.decode(trees.to_messagepack(each)) for each in found]
+        assert TABLES == [self._decode_table(trees.to_messagepack(each)) for each in found]
         return found
 
     def inputs(self, chance: Random) -> Iterator[bytes]:
@@ -320,7 +321,7 @@ class TableBatch(ValueBatch):
     def decode(self, data: bytes) -> Sequence[Any]:
         if not is_nested_too_deep(b"\x91" + data):
             with contextlib.suppress(msgspec.DecodeError, *ENCODING_ERRORS):
-                return (self._result.decode(data),)
+                return (self._decode_table(data),)
         return ()
 
     @functools.cached_property

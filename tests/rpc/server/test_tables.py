@@ -1,6 +1,7 @@
 """A server sends a table only to a client that has asked for it, with the same signature."""
 
 import datetime as dt
+from collections.abc import Callable
 from typing import Any
 from unittest import mock
 
@@ -8,8 +9,10 @@ import msgspec
 import pytest
 
 import liferaft
+from liferaft.errors import ProtocolError
 from liferaft.rpc.protocol.handshake import Handshake
 from liferaft.rpc.server.lines import ServedLine
+from liferaft.rpc.wire.codec import ResultCodec
 from liferaft.serialization.tables import TableCodec
 from liferaft.testing import SimulatedCluster
 
@@ -85,3 +88,32 @@ def test_the_result_of_a_reference_is_a_list(packs):
         assert ROWS == database.other().rows()
 
     assert not packs.called
+
+
+def forged_table() -> Any:
+    return msgspec.Raw(msgspec.msgpack.encode(ResultCodec("rows", Any).tables.pack(ROWS)))
+
+
+class Forger:
+    def rows(self) -> Any:
+        return forged_table()
+
+    def other(self) -> "Forger":
+        return Forger()
+
+    def ask(self, source: Callable[[], Any]) -> str:
+        try:
+            return f"accepted {len(source())} rows"
+        except ProtocolError as error:
+            return str(error)
+
+
+def test_the_result_of_a_callback_or_of_a_reference_cannot_be_a_table():
+    with (
+        liferaft.serve(Forger(), "127.0.0.1:0") as server,
+        liferaft.connect(Forger, server.address) as forger,
+    ):
+        assert ROWS == forger.rows()
+        assert "liferaft.table" in forger.ask(forged_table)
+        with pytest.raises(ProtocolError, match=r"liferaft\.table"):
+            forger.other().rows()

@@ -112,7 +112,8 @@ class PlainModelConverter(RecordConverter):
                 unpacked = child.unpack_rows(cells) or map(child.unpack, cells)
                 converted.append((field.name, iter(unpacked)))
         create = self.layout.create
-        # If all fields are set, `create` does nothing but call the validator.
+        # If all fields are set, the validator is enough. `note_model` is needed only where pydantic
+        # may make a `Decimal` of a text: under `Any` or in a union with tags, which are not plain.
         create_complete = validator_of(self.layout.cls) if self._validates else create
         models = []
         # Only one dict exists at a time, so that the garbage collector runs less often.
