@@ -23,7 +23,7 @@ from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.records.classes import layout_of
 from liferaft.serialization.stored.encoding_check import EncodingCheck
-from liferaft.serialization.stored.rules import REPLICATED
+from liferaft.serialization.stored.rules import ACTOR
 from liferaft.serialization.stored.state_codec import StateCodec
 from liferaft.serialization.values import JsonCodec, ValueCodec
 from liferaft.testing import ManualClock
@@ -81,7 +81,7 @@ RECORDS = [Data, Model, Struct, Attrs, Keys, Row]
 
 
 def copies_of(value: Any, cls: Any) -> list[Any]:
-    call, json, state = ValueCodec(cls), JsonCodec(cls), StateCodec(cls, REPLICATED)
+    call, json, state = ValueCodec(cls), JsonCodec(cls), StateCodec(cls, ACTOR)
     return [
         call.decode(encode(call.pack(value))),
         json.decode(json.encode(value)),
@@ -204,15 +204,17 @@ def test_a_refused_record_is_compiled_once(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 class Inbox:
+    last: Model | None = None
+
+    def put(self, data: Data) -> None:
+        self.last = Model(text=data.text)
+
+
+class Archive:
     last: Data | None = None
 
     def put(self, data: Data) -> None:
         self.last = data
-
-
-class Connecting(Inbox):
-    def connect(self) -> None:
-        self.last = Data("tea", Client())
 
 
 def test_a_node_without_a_codec_has_other_code_than_one_with_it() -> None:
@@ -225,8 +227,8 @@ def test_a_node_without_a_codec_has_other_code_than_one_with_it() -> None:
     assert without_codec != with_codec
 
 
-def test_a_replicated_class_is_refused_only_if_its_commands_use_the_type() -> None:
+def test_a_replicated_state_has_such_a_field_only_inside_a_model() -> None:
     ManualClock(Inbox())
 
     with pytest.raises(liferaft.ConfigurationError, match=r"Data\.client.*liferaft\.codec"):
-        ManualClock(Connecting())
+        ManualClock(Archive())

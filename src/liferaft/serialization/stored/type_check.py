@@ -18,6 +18,7 @@ from liferaft.serialization.converters.custom import CustomConverter
 from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.converters.scalars import ScalarConverter
 from liferaft.serialization.converters.unions import UnionConverter
+from liferaft.serialization.converters.unsendable import UnsendableConverter
 from liferaft.serialization.converters.untyped import AnyConverter
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.modes import Mode
@@ -79,6 +80,9 @@ def _check_one(converter: Converter, rules: StateRules) -> None:
         raise UnsupportedType(
             f"a missing type or Any does not define what to restore: {ITEMS_ADVICE}"
         )
+    if isinstance(converter, UnsendableConverter) and not rules.allows_any:
+        # A command that assigns such a value cannot be undone, and would stop all snapshots.
+        raise UnsupportedType(converter.error.reason, unknown_class=converter.error.unknown_class)
     if isinstance(converter, ScalarConverter) and converter.cls in _VIEWS_OF_BYTES:
         raise UnsupportedType("use bytes instead")
     if isinstance(converter, ArrayConverter):
