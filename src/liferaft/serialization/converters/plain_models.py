@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import msgspec
 from msgspec import UNSET
+from msgspec.structs import asdict
 
 from liferaft.serialization import columns
 from liferaft.serialization.converters.base import Converter, reachable
@@ -31,7 +32,7 @@ from liferaft.serialization.converters.times import TimeConverter
 from liferaft.serialization.converters.unions import UnionConverter
 from liferaft.serialization.modes import Mode, UnknownFields
 from liferaft.serialization.records.layout import Layout
-from liferaft.serialization.records.pydantic_models import UNSET_FIELDS, fields_schema, validator_of
+from liferaft.serialization.records.pydantic_models import UNSET_FIELDS, fields_schema
 
 _PLAIN_SCHEMAS: Final = frozenset(
     {"none", "bool", "int", "float", "str", "bytes", "decimal", "uuid", "enum", "literal"}
@@ -43,6 +44,7 @@ _NOT_PLAIN: Final = ("custom_init", "post_init", "root_model", "validate_default
 _LAX_CONFIG: Final = frozenset({"title", "extra_fields_behavior"})
 _INNER_SCHEMAS: Final = ("schema", "items_schema", "keys_schema", "values_schema", "choices")
 
+_attributes_of: Final = attrgetter("__dict__")  # `vars` takes twice as long.
 _fields_set_of: Final = attrgetter("__pydantic_fields_set__")
 _extra_of: Final = attrgetter("__pydantic_extra__")
 _private_of: Final = attrgetter("__pydantic_private__")
@@ -111,20 +113,30 @@ class PlainModelConverter(RecordConverter):
             if child.needs_unpack:
                 unpacked = child.unpack_rows(cells) or map(child.unpack, cells)
                 converted.append((field.name, iter(unpacked)))
-        create = self.layout.create
+        cls: Any = self.layout.cls
         # If all fields are set, the validator is enough. `note_model` is needed only where pydantic
         # may make a `Decimal` of a text: under `Any` or in a union with tags, which are not plain.
-        create_complete = validator_of(self.layout.cls) if self._validates else create
+        validate = cls.__pydantic_validator__.validate_python if self._validates else None
+        lists = [
+            name
+            for name, child in zip(self._declared, self.children, strict=False)
+            if child.erased_type is list and not child.needs_unpack
+        ]
         models = []
-        # Only one dict exists at a time, so that the garbage collector runs less often.
-        for values in map(msgspec.structs.asdict, rows):
+        # The garbage collector takes half of the time, and runs by the number of live containers.
+        # So only one dict exists at a time, and each list gives way to pydantic's copy of it.
+        for row in rows:
+            values = asdict(row)
             for name, column in converted:
                 values[name] = next(column)
             if values[UNSET_FIELDS] is UNSET:
                 del values[UNSET_FIELDS]
-                models.append(create_complete(values))
-            else:
-                models.append(create(values))
+            if validate is None or UNSET_FIELDS in values:
+                models.append(self.layout.create(values))
+                continue
+            models.append(model := validate(values, by_name=True, by_alias=False))
+            for name in lists:
+                setattr(row, name, model.__dict__[name])
         return models
 
     def are_restored(self, models: list[Any]) -> bool:
@@ -149,7 +161,7 @@ class PlainModelConverter(RecordConverter):
         """Return the columns of these fields; raises `KeyError` if a model lacks one."""
         if not columns.have_class(models, self.layout.cls):
             return None
-        attributes = list(map(vars, models))
+        attributes = list(map(_attributes_of, models))
         if sum(map(len, attributes)) != len(self._declared) * len(models):
             return None
         return [list(map(itemgetter(name), attributes)) for name in names]
