@@ -42,4 +42,5 @@ class NewCallCheck:
             return
         is_suspicious = codec.needs_admission or has_counter or may_have_limited_codec(data)
         if is_suspicious or admission.may_have_large_decimal(data):
-            run(lambda: codec.check(partial(admission.admit_on_node, codec.decode), data))
+            decode = partial(codec.decode, is_new=True)
+            run(lambda: codec.check(partial(admission.admit_on_node, decode), data))
