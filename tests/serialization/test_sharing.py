@@ -17,6 +17,7 @@ from liferaft.actors.classes import ActorClass
 from liferaft.errors import InterfaceError, InvalidArgument
 from liferaft.http import Gateway
 from liferaft.rpc.schema import compatibility
+from liferaft.rpc.schema.catalog import Catalog
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.serialization import hooks
 from liferaft.serialization.compiler import Compiler
@@ -146,6 +147,20 @@ def test_a_chain_of_records_may_be_longer_than_a_recursion_could_follow(ring):
     assert Interface.of(new.Shop).signatures == Interface.of(described).signatures
 
 
+def test_a_signature_takes_linked_records_from_an_earlier_one_without_a_walk(ring, monkeypatch):
+    shop = ring(6).Shop
+    walked = Counter()
+    original = Catalog.note_name
+    monkeypatch.setattr(
+        Catalog, "note_name", lambda *given: walked.update([given[1]]) or original(*given)
+    )
+
+    signatures = Interface.of(shop).signatures
+
+    assert walked["R1"] < 6
+    assert 1 == len({each.partition(" where ")[2] for each in signatures.values()})
+
+
 def test_classes_of_one_name_are_numbered_anew_in_each_signature():
     number = make_dataclass("Item", [("value", int)])
     text = make_dataclass("Item", [("value", str)])
@@ -154,12 +169,14 @@ def test_classes_of_one_name_are_numbered_anew_in_each_signature():
     class Shop:
         def both(self, first: number, second: box) -> None: ...
         def one(self, box: box) -> None: ...
+        def again(self, first: number, second: box) -> None: ...
 
     signatures = Interface.of(Shop).signatures
 
     assert signatures["both"].endswith(
         "where Box = {item: Item~2}, Item = {value: int}, Item~2 = {value: str}"
     )
+    assert signatures["again"] == signatures["both"].replace("both", "again")
     assert signatures["one"].endswith("where Box = {item: Item}, Item = {value: str}")
 
 

@@ -1,8 +1,8 @@
 """`Catalog`: reflects each record and enum once, for all signatures of an interface."""
 
 import functools
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Hashable, Iterator
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec import inspect as types
@@ -31,12 +31,42 @@ class Entry:
         two classes have the same name."""
 
 
+class Group(NamedTuple):
+    """A class with all classes that it leads to: their keys, and the definition of each key."""
+
+    keys: dict[Any, str]
+    definitions: dict[str, Any]
+
+
 class Catalog:
     """The public wire types of annotations, and the reflected classes in them."""
 
     def __init__(self) -> None:
         self.public: Final = PublicTypes(Mode.DESCRIPTION)
         self.entry: Final = functools.cache(Entry)
+        self.clauses: Final[dict[Hashable, str]] = {}
+        """The texts that `TypeDescriber.definitions` has made."""
+        self._groups: Final[dict[Any, Group]] = {}
+        self._distinct_groups: Final[dict[frozenset[Any], Group]] = {}
+        self._first_named: Final[dict[str, Any]] = {}
+        self._shared_names: Final[set[str]] = set()
+
+    def note_name(self, name: str, cls: Any) -> None:
+        """Remember the name of a class that is being described."""
+        if self._first_named.setdefault(name, cls) != cls:
+            self._shared_names.add(name)
+
+    def note_group(self, cls: Any, keys: dict[Any, str], definitions: dict[str, Any]) -> None:
+        """Remember the classes that a class leads to."""
+        members = frozenset(keys)
+        if members not in self._distinct_groups:
+            self._distinct_groups[members] = Group(dict(keys), dict(definitions))
+        self._groups[cls] = self._distinct_groups[members]
+
+    def group_of(self, cls: Any) -> Group | None:
+        """Return the noted group of a class, unless the key of a member depends on the method."""
+        group = self._groups.get(cls)
+        return group if group and group.definitions.keys().isdisjoint(self._shared_names) else None
 
     def reflect(self, hint: Any) -> types.Type:
         """Return the reflected wire type of an annotation, with a `RecordName` for each record."""

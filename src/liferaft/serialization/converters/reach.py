@@ -100,5 +100,9 @@ def reach_of(component: Sequence[Converter]) -> Reach:
     )
 
 
-def _merged(*groups: Iterable[Any]) -> tuple[Any, ...]:
-    return tuple(dict.fromkeys(chain(*groups)))
+def _merged(own: Iterable[Any], *below: tuple[Any, ...]) -> tuple[Any, ...]:
+    added = tuple(dict.fromkeys(own))
+    filled = [each for each in below if each]
+    if len(filled) == 1 and not added:
+        return filled[0]  # It may have hundreds of records, and most converters add none.
+    return tuple(dict.fromkeys(chain(added, *filled)))
