@@ -322,6 +322,21 @@ async def test_a_cancelled_wait_loses_no_item_of_the_stream_of_acall(stub, sink)
     assert [number async for number in numbers] == [0, 1, 2]
 
 
+async def test_a_wait_that_is_cancelled_before_its_first_step_leaves_no_coroutine(stub):
+    runner = (await liferaft.acall(stub.count, 1))._runner
+    may_continue = threading.Event()
+    runner.call_soon(may_continue.wait)
+    work = asyncio.sleep(0)
+    waiting = asyncio.ensure_future(runner.arun(work))
+    await asyncio.sleep(0)
+    waiting.cancel()
+    await asyncio.wait([waiting])
+    may_continue.set()
+    await runner.arun(asyncio.sleep(0))
+
+    assert work.cr_frame is None
+
+
 def test_the_stream_of_acall_outlives_an_event_loop(stub):
     numbers = asyncio.run(liferaft.acall(stub.count, 3))
 
