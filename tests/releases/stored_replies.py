@@ -56,8 +56,8 @@ async def recording(node):
     sessions = {}
 
     async def forward(session, frames, writer):
-        # Either side may drop a connection that is in use. The client then opens another one.
-        with suppress(ConnectionError):
+        # Either side may drop a connection, also within a frame. The client then opens another one.
+        with suppress(ConnectionError, asyncio.IncompleteReadError):
             async for frame in frames:
                 if field_of(frame, 0) == MEMBERS:
                     continue  # With the node's own address, a client would leave a slow proxy.
