@@ -188,7 +188,7 @@ REFUSALS = (
     ),
     Refusal(
         "The values use an optional field of the plain class `LSPObject`, which needs a codec.",
-        r"NotebookCell\.metadata: the type LSPObject cannot be sent",
+        r"Notebook\w+\.metadata: (the type|liferaft does not know) LSPObject",
         tuple(WAYS),
         ("lsprotocol.NotebookDocument", "lsprotocol.NotebookDocumentCellChangeStructure"),
     ),
