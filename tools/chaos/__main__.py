@@ -18,7 +18,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.rpc.runtime.stub import wait_log
 from tools.chaos.actors import ActorsMode, ActorsRun
-from tools.chaos.faults.schedule import chosen, skipped
+from tools.chaos.faults.schedule import chosen, described, skipped
 from tools.chaos.large_state import STATE_BYTES_MIN, LargeStateRun
 from tools.chaos.loop_disk import enter_private_mounts
 from tools.chaos.options import ChaosOptions, checked
@@ -92,13 +92,10 @@ def chaos(
     seed
         Random seed; it decides which fault is injected when.
     faults
-        Inject only these kinds, separated by commas: kill, kill-snapshot, kill-all, restart,
-        crash-loop, pause, starve, kill-client, rot, replace, transfer, isolate, one-way, split,
-        bridge, flap, leak, slow-connections, reset, full, fsync, slow, crash-point, power,
-        power-all, power-late.
+        Inject only these faults, separated by commas. They are listed below.
     sweep
         Kill a node at each of its system calls of these kinds, separated by commas: write,
-        fdatasync, rename, truncate, open; or all.
+        fdatasync, rename, truncate, open; or all. Needs strace.
     points
         Maximum number of system calls at which a sweep kills the node, evenly distributed.
     operations
@@ -106,7 +103,7 @@ def chaos(
     with_power_cuts
         After each kill of a sweep, also drop everything that the disk had not synced.
     power_cuts
-        Cut the power of one node's disk this many times.
+        Cut the power of one node's disk this many times. Needs root, loop devices and mkfs.ext4.
     all_nodes
         With --power-cuts: cut the power of all nodes at the same time.
     soak
@@ -268,6 +265,7 @@ APP: Final = App(
     name="python -m tools.chaos",
     default_command=chaos,
     default_parameter=Parameter(negative=()),
+    help_epilogue=described(),
     version_flags=(),
 )
 

@@ -7,7 +7,7 @@ from typing import Final
 from liferaft.errors import ConfigurationError
 from tools.chaos.faults import disk, membership, network, process
 from tools.chaos.faults.context import Fault
-from tools.chaos.requirements import missing_requirements
+from tools.chaos.requirements import Requirement, missing_requirements
 
 FAULTS: Final[Mapping[str, Fault]] = {
     fault.name: fault
@@ -18,6 +18,17 @@ FAULTS: Final[Mapping[str, Fault]] = {
         *disk.FAULTS,
     )
 }
+_NEEDS: Final = {Requirement.LOOP: "root and loop devices", Requirement.STRACE: "strace"}
+
+
+def described() -> str:
+    """Return a Markdown list of all faults with their requirements, for `--help`."""
+    lines = ["Faults:", ""]
+    for fault in FAULTS.values():
+        needs = ", and ".join(_NEEDS[each] for each in fault.needs)
+        note = f" (needs {needs})" if needs else ""
+        lines.append(f"- `{fault.name}`: {fault.about}{note}")
+    return "\n".join(lines)
 
 
 def chosen(names: Sequence[str]) -> tuple[Fault, ...]:

@@ -2,15 +2,14 @@
 
 import itertools
 import random as random_module
-import re
 from collections.abc import Iterable
-from pathlib import Path
 
 import pytest
+from rich.console import Console
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
-from tools.chaos.__main__ import chaos
+from tools.chaos.__main__ import APP
 from tools.chaos.faults import schedule
 from tools.chaos.faults.disk import DAMAGED_STATUS, TRY_AGAIN_STATUS
 from tools.chaos.faults.schedule import FAULTS, chosen, shuffled_rounds, skipped
@@ -40,12 +39,14 @@ def test_unsupported_faults_are_skipped_with_name_and_reason(
     assert dict.fromkeys(names, "needs root") == skipped(chosen([]))
 
 
-def test_the_help_and_the_documentation_list_every_fault() -> None:
-    told = set(re.findall(r"[a-z-]+", str(chaos.__doc__)))
-    page = (Path(__file__).parents[4] / "docs" / "development" / "chaos.md").read_text()
+def test_the_help_lists_every_fault_with_its_requirements() -> None:
+    console = Console(width=200, color_system=None)
+    with console.capture() as captured:
+        APP.help_print([], console=console)
+    told = captured.get()
 
-    assert [] == [name for name in FAULTS if name not in told]
-    assert [] == [name for name in FAULTS if f"\n| `{name}` | " not in page]
+    assert [] == [name for name in FAULTS if f" {name}: " not in told]
+    assert " fsync: a sync that fails with EIO (needs strace)" in told
 
 
 def test_every_fault_is_scheduled_once_before_any_is_repeated() -> None:
