@@ -69,8 +69,7 @@ fix: $(VENV)/.style ## Format the code, and correct what ruff can correct
 	@$(BIN)/ruff format .
 	@$(BIN)/deno fmt --quiet --line-width 100 $(JS)
 
-docs: $(VENV)/.docs ## Write docs/reference/cli.md, and build the documentation site in build/site
-	@$(BIN)/python -m tools.docs.cli_reference
+docs: $(VENV)/.docs ## Build the documentation site in build/site
 	@$(BIN)/python -m tools.docs.site
 
 bench: $(VENV)/.bench $(VENV)/.etcd ## Compare the speed with etcd and other libraries, and write the benchmark pages

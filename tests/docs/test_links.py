@@ -1,9 +1,12 @@
 """Each link between the pages of the repository leads to a file and a heading that exist."""
 
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
+
+from tools.docs import cli_reference
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted(
@@ -13,9 +16,12 @@ PAGES = sorted(
 )
 
 
+@cache
 def anchors(page: Path) -> set[str]:
-    """Return the anchors that GitHub makes of the headings of a page."""
-    text = re.sub(r"```.*?```", "", page.read_text(encoding="utf-8"), flags=re.DOTALL)
+    """Return the anchors that GitHub makes of the headings of a page, and those of the commands."""
+    is_generated = page == ROOT / "docs" / cli_reference.PAGE
+    text = cli_reference.page() if is_generated else page.read_text(encoding="utf-8")
+    text = re.sub(r"```.*?```", "", text, flags=re.DOTALL)
     headings = re.findall(r"^#+ (.*)$", text, flags=re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", each.lower()).replace(" ", "-") for each in headings}
 

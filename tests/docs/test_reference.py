@@ -34,7 +34,7 @@ else:
 
 def rows(page: str, section: str = "") -> list[list[str]]:
     """Return the cells of all tables of a page or a section, without the headers."""
-    text = PAGES[f"docs/reference/{page}.md"]
+    text = cli_reference.page() if page == "cli" else PAGES[f"docs/reference/{page}.md"]
     if section:
         text = text.partition(f"\n## {section}\n")[2].partition("\n## ")[0]
     return [row.split(" | ") for row in re.findall(r"^\| (.*) \|$(?!\n\|-)", text, re.MULTILINE)]
@@ -69,13 +69,22 @@ def test_the_errors_page_has_every_exception_with_its_bases_and_exit_status() ->
     assert real == {row[0]: row[1:3] for row in rows("errors")}
 
 
-def test_the_cli_page_has_every_command_option_and_exit_status() -> None:
-    assert cli_reference.page() == PAGES["docs/reference/cli.md"], "run `make docs`"
+def test_the_site_adds_every_command_to_the_cli_page() -> None:
+    written = PAGES["docs/reference/cli.md"]
+    headings = re.findall(r"^## liferaft (.*)", cli_reference.page(), re.MULTILINE)
+
+    assert list(main.COMMANDS) == headings
+    assert cli_reference.page().startswith(written)
+    assert "\n## liferaft " not in written
+    assert "`--address VALUE`" == rows("cli", "Connection options")[0][0]
+
+
+def test_the_cli_page_has_every_exit_status() -> None:
     assert list(ExitStatus) == [int(row[0]) for row in rows("cli", "Exit status")]
 
 
 def test_commands_in_the_text_of_all_pages_have_only_existing_options() -> None:
-    sections = re.split(r"\n## liferaft ", PAGES["docs/reference/cli.md"])
+    sections = re.split(r"\n## liferaft ", cli_reference.page())
     for name, page in PAGES.items():
         for command, rest in re.findall(r"`liferaft ([a-z]+)([^`]*)`", page):
             known = "".join(each for each in sections if each.startswith(f"{command}\n"))

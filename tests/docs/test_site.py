@@ -62,6 +62,7 @@ def address(tmp_path: Path) -> Iterator[str]:
 def test_the_site_and_the_playground_work_without_a_request_to_another_host(address: str) -> None:
     # This is one test, because two workers must not download Pyodide to one directory at once.
     find_a_method_and_an_example(address)
+    follow_a_link_to_a_command(address)
     search_no_page_for_maintainers(address)
     copy_only_the_commands_of_a_console_block(address)
     see_all_three_ways_to_run_a_class_on_a_phone(address)
@@ -101,6 +102,15 @@ def find_a_method_and_an_example(address: str) -> None:
 
     assert [] == faults
     assert [] == [url for url in requests if not url.startswith(address)]
+
+
+def follow_a_link_to_a_command(address: str) -> None:
+    with open_page() as page:
+        page.goto(f"{address}reference/cli.html")
+        page.locator("article table a[href$='#liferaft-worker']").click()
+
+        expect(page.locator("#liferaft-worker")).to_be_in_viewport()
+        expect(page.locator("#liferaft-worker ~ * table").first).to_contain_text("--concurrency")
 
 
 def search_no_page_for_maintainers(address: str) -> None:

@@ -1,6 +1,6 @@
-"""The tools that make the documentation. `make docs` runs the first two.
+"""The tools that make the documentation. `make docs` runs the first.
 
-- `cli_reference`: writes docs/reference/cli.md from the help of the commands
-- `site`: builds the site, with the pages of `api_reference` and the `playground_site`
+- `site`: builds the site, with the `playground_site`
+- `api_reference`, `cli_reference`: the pages that the site takes from the docstrings
 - `picture`, `screenshot`: the pictures of the README and of the lessons
 """

@@ -1,30 +1,31 @@
-"""Writes the commands in docs/reference/cli.md from their `--help`: `make docs`."""
+"""The command reference of the site: docs/reference/cli.md, followed by the help of each command.
+
+Other pages may link to a command as `cli.md#liferaft-NAME`. In the repository, such a link opens
+the top of the page, which tells the reader to run `--help`.
+"""
 
 import inspect
 import re
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, Final
 
 from cyclopts import App, Argument
 
 from liferaft.cli.exits import one_line
 from liferaft.cli.main import COMMANDS, create_app
-from tools.docs.api_reference import title_of
+from tools.docs.api_reference import DOCS, title_of
 
-PAGE: Final = Path(__file__).parents[2] / "docs" / "reference" / "cli.md"
-MARK: Final = (
-    "<!-- `make docs` writes the rest of this page from the docstrings of the commands. -->\n"
-)
+PAGE: Final = "reference/cli.md"
 
 
 def page() -> str:
-    """Return the page with its handwritten beginning and the present commands."""
-    parts = [PAGE.read_text(encoding="utf-8").partition(MARK)[0] + MARK.rstrip()]
+    """Return the page of the repository, with the present options and commands after it."""
+    parts = [(DOCS / PAGE).read_text(encoding="utf-8").rstrip()]
+    shared = [each for each in arguments_of(create_app("call")["call"]) if is_shared(each)]
+    parts.append(_table(shared))  # The page ends with the section "Connection options".
     rows = [f"| [`{name}`](#liferaft-{name}) | {text} |" for name, (_, text) in COMMANDS.items()]
     parts += ["## Commands", "\n".join(["| Command | Purpose |", "|---|---|", *rows])]
-    shared = [each for each in arguments_of(create_app("call")["call"]) if is_shared(each)]
-    parts += ["## Connection options", _table(shared)]
+    parts.append("Arguments in capital letters are positional, in the order of their table.")
     for name in COMMANDS:
         parts += _sections(f"liferaft {name}", create_app(name)[name], "##")
     return re.sub(r"(?<=[Ss]ee\s)docs/([\w/-]+\.md)", _link, "\n\n".join(parts)) + "\n"
@@ -92,7 +93,3 @@ def _table(arguments: list[Argument]) -> str:
             name += " " + "\\|".join(each.get_choices() or ["VALUE"])
         rows.append(f"| `{name}` | {default} | {one_line(each.parameter.help)} |")
     return "\n".join(rows)
-
-
-if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")

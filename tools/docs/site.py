@@ -5,6 +5,7 @@ directory, adds what only the site needs, and runs Zensical with the settings in
 
 - The navigation has the sections and links of the start page, docs/README.md.
 - `tools.docs.api_reference` adds the pages of the Python API.
+- `tools.docs.cli_reference` adds the commands to the page of the command line.
 - A file or directory outside of docs that a page links to becomes a page below `repository/`.
 - The search leaves out the pages for maintainers, so that they do not displace the guides.
 - `tools.docs.playground_site` adds the playground. The links to it have no target in the
@@ -30,7 +31,7 @@ from urllib.parse import unquote, urlsplit
 
 from pygments.lexers import find_lexer_class_for_filename
 
-from tools.docs import api_reference, playground_site
+from tools.docs import api_reference, cli_reference, playground_site
 
 ROOT: Final = Path(__file__).parents[2]
 DOCS: Final = ROOT / "docs"
@@ -149,7 +150,9 @@ def _redirect_links(source: Path) -> tuple[str, set[Path]]:
 
 
 def _markdown_of(source: Path) -> str:
-    """Return a page as it is, a directory as its README and its files, and other files as code."""
+    """Return the text of a page, a directory's README and files, or another file as code."""
+    if source == DOCS / cli_reference.PAGE:
+        return cli_reference.page()
     name = source.relative_to(ROOT).as_posix()
     if source.is_dir():
         readme = source / "README.md"
