@@ -39,7 +39,7 @@ class Edit(NamedTuple):
 class Mutant:
     """One bug. Each test in `test` must fail with it, and so must the simulator if it is named.
 
-    `failure` is a number in docs/development/known-failures.md. `test` is the name of a test
+    `failure` is a number in tests/mutation/known_failures.py. `test` is the name of a test
     function, with a prefix like that of `Edit.function` if it is ambiguous. If the test has
     parameters, it must fail for one of them. `simulation` has the `OwnOptions` that reveal the bug
     soonest.

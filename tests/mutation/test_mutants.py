@@ -1,12 +1,12 @@
 """A test or the simulator detects each mutant. Otherwise their passing would prove little."""
 
-import re
 from collections.abc import Iterator
 
 import pytest
 
 from tests.mutation.catalog import ALL, MUTANTS
-from tests.mutation.mutant import ROOT, Edit, Mutant, applied
+from tests.mutation.known_failures import KNOWN_FAILURES, TESTS_WITHOUT_A_MUTANT
+from tests.mutation.mutant import Edit, Mutant, applied
 from tests.mutation.runner import RunTests, pytest_id, runner
 from tests.mutation.seeds import KNOWN, SIMULATED, first_failure, options_of
 from tools.sim.options import OwnOptions
@@ -25,12 +25,10 @@ def run_tests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunTests]:
 
 
 def test_every_known_failure_has_a_mutant_or_names_its_test() -> None:
-    page = (ROOT / "docs" / "development" / "known-failures.md").read_text(encoding="utf-8")
-    rows = re.findall(r"^\| (\d+) \|(.*)", page, flags=re.MULTILINE)
-    without_a_test = [int(number) for number, text in rows if "`test_" not in text]
+    with_a_mutant = {number for mutant in ALL for number in mutant.failures}
 
-    assert without_a_test == sorted({number for mutant in ALL for number in mutant.failures})
-    for test in re.findall(r"`(test_\w+)`", page):
+    assert list(KNOWN_FAILURES) == sorted([*with_a_mutant, *TESTS_WITHOUT_A_MUTANT])
+    for test in TESTS_WITHOUT_A_MUTANT.values():
         assert pytest_id(test)
 
 

@@ -192,7 +192,7 @@ def test_a_bad_claim_is_refused(lab: Lab, name: str, size: int, value: str) -> N
         lab.stub.claim(session, 1, name, "semaphore", size, value)
 
 
-def test_trap_48_a_former_holder_cannot_change_the_protected_object(lab: Lab) -> None:
+def test_trap_47_a_former_holder_cannot_change_the_protected_object(lab: Lab) -> None:
     fence, paused = Fence(), lab.claim("a", ttl=1)
     lab.clock.advance(5)
     token = lab.claim("b")
