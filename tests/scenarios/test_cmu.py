@@ -1,7 +1,7 @@
 """CMU 14-736, lab 2: Raft on top of a remote-object library, with whole nodes in the simulator.
 
 Each test runs eight times, as the course runs it, with eight seeds. The scenarios of lab 1, remote
-objects over a lossy network, are in tests/rpc; tests/scenarios/README.md lists them.
+objects over a lossy network, are in tests/rpc.
 """
 
 import asyncio

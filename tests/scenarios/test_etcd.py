@@ -1,6 +1,6 @@
 """Scenarios of etcd's raft_test.go and TiKV's test_raft.rs that go beyond the Raft paper.
 
-Other tests cover the rest of their scenarios; tests/scenarios/README.md lists them.
+The tests in tests/raft cover the rest of their scenarios.
 """
 
 import msgspec
