@@ -16,13 +16,13 @@
   liferaft that are compared: the working tree and an earlier commit.
 - `steal` measures the CPU time that the host of a virtual machine takes. `samples.Recorder` stores
   it with each sample, and repeats the rounds that had too much.
-- `sections` lists the sections with their texts, and `summary` chooses the figures for users.
-  `page` and `plots` present the results.
+- `sections` lists the sections. `records` reduces their samples and stores them with their
+  `origin`, and `tables` prints them.
+- `topics` has the texts of docs/explanation/benchmarks.md and chooses its figures. `page` writes it
+  from the records in results.json.
 - `load` has the load generators, and `worker` runs them in other processes.
 
 `counts` counts the work per write, which the tests compare with budgets.json.
 `elections` compares random and ranked election timeouts in the simulator.
 `invalid_state` measures the snapshots of a state that does not fit its annotations.
-
-The guides quote `upgrade`, `actors.store` and `invalid_state` in their advice on pauses and sizes.
 """

@@ -13,6 +13,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from cyclopts import App, Parameter
 from cyclopts.validators import Number
+from msgspec.structs import replace
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
@@ -20,17 +21,14 @@ from liferaft.rpc.runtime.stub import wait_log
 from liferaft.system.operating_system import new_event_loop
 from tools.bench.builds import ROOT, WORKING_TREE, build_of_commit
 from tools.bench.counts import SCENARIOS, count_work, write_budgets
-from tools.bench.page import (
-    MEASUREMENTS,
-    SUMMARY,
-    describe_origin,
-    format_tables,
-    installed_versions,
-    write_pages,
-)
+from tools.bench.origin import Origin, current_origin
+from tools.bench.page import PAGE, RESULTS, write_page
+from tools.bench.records import read_records, record_of, update_records
 from tools.bench.samples import Options, Recorder, Results
 from tools.bench.sections import SECTIONS
 from tools.bench.steal import PROC_STAT
+from tools.bench.tables import format_tables
+from tools.bench.topics import TOPICS
 from tools.command_line import run_app
 
 APP: Final = App(
@@ -40,8 +38,8 @@ APP: Final = App(
     version_flags=(),
 )
 
-RESULTS: Final = ROOT / "build" / "bench"
-"""The directory with the latest samples of each section, as JSON files."""
+LATEST: Final = ROOT / "build" / "bench" / "results.json"
+"""The records of the latest run of each section."""
 
 _DEFAULTS: Final = Options()
 
@@ -71,10 +69,11 @@ def compare(
     profile: Literal["default", "lan", "wan"] = "default",
     baseline: str = "",
     without: tuple[Other, ...] = (),
+    all_cases: bool = False,
 ) -> int:
-    """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
+    """Compare liferaft with the installed systems, print tables, and save the results for `page`.
 
-    With `--rounds 3`, all sections together take less than an hour. The clusters store their data
+    The sections of the page together take about half an hour. The clusters store their data
     below TMPDIR, which must be on a real disk. A round in which the host of a virtual machine takes
     over 10% of the CPU time is repeated up to twice, so a run on a busy host takes up to three
     times as long. Sections without rounds, such as actor-size, are not repeated, and get the mean.
@@ -82,12 +81,14 @@ def compare(
     Parameters
     ----------
     sections
-        Any of first-call, large-results, key-value, etcd-api, everyday, failover, idle, upgrade,
-        rpc, actors, actor-queries, actor-workers, actor-ceiling and actor-size, or a pattern such
-        as `'actor*'`. The default is all of them.
+        Any of first-call, large-results, rpc, key-value, everyday, etcd-api, failover, upgrade,
+        idle, actors and actor-size, which are on the page and are the default. Further sections are
+        actor-queries, actor-workers (methods that compute) and actor-ceiling (the leader's work
+        for a call). A pattern such as `'actor*'` is also allowed.
     rounds
         Number of times that each system is measured. The sections first-call, large-results and
         key-value are run three times with new servers, and each run has this number of rounds.
+        upgrade, idle and actor-size always have one round.
     seconds
         Duration of one measurement. The section rpc uses a quarter of it, as does first-call
         without pauses. large-results uses half, key-value twice as much, actor-ceiling 4 times, and
@@ -106,6 +107,8 @@ def compare(
         rpc. The other sections ignore this option.
     without
         Leave a system out; can be repeated.
+    all_cases
+        Also measure the cases of first-call, key-value and upgrade that the page does not show.
     """
     names, builds = _section_names(sections), [WORKING_TREE]
     with tempfile.TemporaryDirectory(prefix="liferaft-baseline-") as directory:
@@ -122,8 +125,11 @@ def compare(
             profile,
             Recorder(PROC_STAT),
         )
+        origin = current_origin(shlex.join(each for each in sys.argv[2:] if each not in sections))
+        # The name of a case contains its number of calls in flight, so the page has no such row.
+        all_cases = all_cases or bool(in_flight)
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
-            runner.run(_measure_sections(names or list(SECTIONS), options))
+            runner.run(_measure(names or list(TOPICS), options, origin, all_cases=all_cases))
     return ExitStatus.OK
 
 
@@ -134,37 +140,48 @@ def _section_names(patterns: Sequence[str]) -> list[str]:
     return [name for pattern in patterns for name in fnmatch.filter(SECTIONS, pattern)]
 
 
-async def _measure_sections(names: Sequence[str], options: Options) -> None:
-    versions = installed_versions()
-    origin = describe_origin(f"{APP.name[0]} {shlex.join(sys.argv[1:])}", versions)
-    print(origin, flush=True)
-    RESULTS.mkdir(parents=True, exist_ok=True)
+async def _measure(
+    names: Sequence[str], options: Options, origin: Origin, *, all_cases: bool
+) -> None:
+    versions = ", ".join(f"{name} {version}" for name, version in origin.versions.items())
+    print(f"{origin.machine}, {versions}", flush=True)
     for name in names:
-        section, began = SECTIONS[name], time.monotonic()
-        samples = await section.collect(options)
-        results = Results(origin, samples, versions)
-        (RESULTS / f"{name}.json").write_bytes(msgspec.json.encode(results))
-        print(f"\n## {section.title} (measured in {time.monotonic() - began:.0f} s)\n")
-        print(format_tables(section, results), flush=True)
+        section = SECTIONS[name]
+        cases = None
+        if name in TOPICS and not all_cases:
+            cases = frozenset(row.case for row in TOPICS[name].rows)
+        began = time.monotonic()
+        samples = await section.collect(replace(options, cases=cases))
+        record = record_of(section, Results(samples), origin)
+        if samples:
+            update_records(LATEST, {name: record})
+        print(f"\n## {name} (measured in {time.monotonic() - began:.0f} s)\n")
+        print(format_tables(section, record), flush=True)
 
 
 @APP.command
-def page(directory: Path, /, *sections: str) -> int:
-    """Write both pages and their plot, from the latest run of each section of `compare`.
+def page(*sections: str, update: bool = False) -> int:
+    """Write docs/explanation/benchmarks.md from the results in tools/bench/results.json.
 
     Parameters
     ----------
-    directory
-        The root of the repository.
     sections
-        Write only the parts of these sections, and keep the rest of the pages.
+        Update only these sections. The default is each section of the page that has been run.
+    update
+        First replace these results with those of the latest run of `compare`.
     """
-    measured = {
-        file.stem: msgspec.json.decode(file.read_bytes(), type=Results)
-        for file in RESULTS.glob("*.json")
-    }
-    write_pages(directory, measured, _section_names(sections))
-    print(f"wrote {directory / SUMMARY} and {directory / MEASUREMENTS}")
+    if sections and not update:
+        raise ConfigurationError("sections are only used with --update. Nothing was written")
+    if update:
+        latest = read_records(LATEST)
+        names = _section_names(sections) or list(latest)
+        if not latest or not latest.keys() >= set(names):
+            raise ConfigurationError(
+                "results are missing. Nothing was written: run `compare` first"
+            )
+        update_records(ROOT / RESULTS, {name: latest[name] for name in names if name in TOPICS})
+    write_page(ROOT)
+    print(f"wrote {ROOT / PAGE}")
     return ExitStatus.OK
 
 

@@ -1,6 +1,6 @@
 """Measures everyday operations: reading a range, an upload, a put beside watchers, and a command.
 
-Each figure is the time of one operation in milliseconds. `sections` describes the conditions.
+Each figure is the time of one operation in milliseconds. `topics` describes the conditions.
 """
 
 import asyncio

@@ -151,7 +151,10 @@ async def first_call(options: Options) -> AsyncIterator[Sample]:
             seconds = options.seconds * ROUND_SHARE * (PAUSES_FACTOR if load.pause else 1)
             plain = [(each, "") for each in available(load.systems, options)]
             secure = [(each, directory) for each in available(WITH_RPYC, options) if load.has_tls]
-            contenders = [(*each, await port_of(*each, load)) for each in plain + secure]
+            wanted = plain if options.wants(case) else []
+            if options.wants(f"{case}, TLS"):
+                wanted += secure
+            contenders = [(*each, await port_of(*each, load)) for each in wanted]
             for system, certificates, port in options.interleaved(contenders):
                 rate = await asyncio.to_thread(_rate, system, port, certificates, load, seconds)
                 yield Sample(case + ", TLS" * bool(certificates), system, {"rate": rate})

@@ -42,14 +42,9 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class Results(msgspec.Struct, frozen=True):
-    """The samples of a section. `origin` names the command, machine and versions.
+    """The samples of a section."""
 
-    `versions` has the latter by the name of the system, for the heads of the summary's columns.
-    """
-
-    origin: str
     samples: list[Sample]
-    versions: dict[str, str] = {}
 
     def rounds(self, figure: str) -> dict[str, dict[str, list[float]]]:
         """Return the values of a figure in all rounds, by system and case."""
@@ -140,17 +135,25 @@ class Recorder:
 
 
 class Options(msgspec.Struct, frozen=True):
-    """The options of `python -m tools.bench compare`, whose help describes them."""
+    """The options of `python -m tools.bench compare`, whose help describes them.
+
+    `cases` has the cases that a section must measure, or is None for all of them.
+    """
 
     builds: tuple[Build, ...] = (WORKING_TREE,)
     without: tuple[str, ...] = ()
-    rounds: int = 5
+    rounds: int = 3
     seconds: float = 1.0
     in_flight: tuple[int, ...] = ()
     size_bytes: int = 256
     writes: int = 1_000_000
     profile: str = "default"
     recorder: Recorder = msgspec.field(default_factory=Recorder)
+    cases: frozenset[str] | None = None
+
+    def wants(self, case: str) -> bool:
+        """Return whether a case is to be measured."""
+        return self.cases is None or case in self.cases
 
     def interleaved(self, items: Sequence[Item]) -> Iterator[Item]:
         """Yield each item once per round as `interleave` does, and again after too much steal."""

@@ -61,10 +61,13 @@ async def upgrade(options: Options) -> AsyncIterator[Sample]:
     """Measure the longest time between two writes during a rolling restart."""
     for count in RECORD_COUNTS:
         for change, addition in (("", ""), (", with a migration", _MIGRATION)):
+            case = f"{count:,} records{change}"
+            if not options.wants(case):
+                continue
             for build in options.interleaved(options.builds):
                 with tempfile.TemporaryDirectory(prefix="liferaft-upgrade-") as directory:
                     pause = await _longest_pause(build, Path(directory), count, addition)
-                yield Sample(f"{count:,} records{change}", build.name, {"pause": pause})
+                yield Sample(case, build.name, {"pause": pause})
 
 
 async def _longest_pause(build: Build, directory: Path, count: int, addition: str) -> float:

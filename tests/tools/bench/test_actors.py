@@ -23,7 +23,7 @@ async def test_a_section_about_actors_has_all_figures(name: str, cases: int) -> 
     samples = [sample async for sample in SECTIONS[name].measure(options)]
 
     assert len(samples) >= cases
-    assert all(table.figure in samples[-1].figures for table in SECTIONS[name].tables)
+    assert all(figure in samples[-1].figures for figure in SECTIONS[name].figures)
     assert not any(each.errors for each in samples)
 
 

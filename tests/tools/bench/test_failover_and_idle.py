@@ -4,11 +4,11 @@ import pytest
 
 from tools.bench.replication import IDLE_TRAFFIC, failover, idle
 from tools.bench.samples import Options, Sample
-from tools.bench.summary import TOPICS
+from tools.bench.topics import TOPICS
 
 
-def check_summary_rows(section: str, samples: list[Sample]) -> None:
-    rows = {(r.case, r.figure) for topic in TOPICS for r in topic.rows if r.section == section}
+def check_page_rows(section: str, samples: list[Sample]) -> None:
+    rows = {(r.case, r.figure) for r in TOPICS[section].rows}
     assert rows
     for system in {"liferaft", *(each.system for each in samples)}:
         assert rows <= {(s.case, name) for s in samples if s.system == system for name in s.figures}
@@ -19,7 +19,7 @@ def check_summary_rows(section: str, samples: list[Sample]) -> None:
 async def test_failover_is_measured_for_a_killed_and_a_frozen_leader() -> None:
     options = Options(without=("pysyncobj",), rounds=1, seconds=0.1)
 
-    check_summary_rows("failover", [each async for each in failover(options)])
+    check_page_rows("failover", [each async for each in failover(options)])
 
 
 @pytest.mark.slow
@@ -27,5 +27,5 @@ async def test_failover_is_measured_for_a_killed_and_a_frozen_leader() -> None:
 async def test_the_costs_of_an_idle_cluster_include_its_heartbeats() -> None:
     samples = [each async for each in idle(Options(seconds=0.02))]
 
-    check_summary_rows("idle", samples)
+    check_page_rows("idle", samples)
     assert min(each.figures["cost"] for each in samples if each.case == IDLE_TRAFFIC) > 0

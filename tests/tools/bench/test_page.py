@@ -1,77 +1,80 @@
-"""The benchmark pages show medians, spread, comparisons, failed calls and plots."""
+"""The page of benchmarks shows the medians and comparisons of the stored records."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
+from statistics import median
 
 import pytest
 from msgspec.structs import replace
 
 from liferaft.errors import ConfigurationError
-from tools.bench.page import MEASUREMENTS, SUMMARY, describe_origin, write_pages
+from tools.bench import __main__ as command
+from tools.bench.builds import ROOT
+from tools.bench.origin import Origin
+from tools.bench.page import PAGE, RESULTS, format_page
+from tools.bench.records import Record, read_records, record_of, update_records
 from tools.bench.replication import ETCD_CPP, ETCD_PYTHON
 from tools.bench.samples import Options, Results, Sample
 from tools.bench.sections import SECTIONS
+from tools.bench.tables import format_tables
+from tools.bench.topics import TOPICS
+
+ORIGIN = Origin("--rounds 5", "2020-02-03", "2 cores", {"Python": "3.11.7", "etcd": "3.4.23"})
 
 
-@pytest.mark.slow
-def test_the_measurements_have_tables_and_a_plot(tmp_path: Path) -> None:
-    writes = [
-        Sample("64 in flight", system, {"rate": rate, "p50": 1.5}, errors=int(system == "etcd"))
-        for system, rates in {"liferaft": (9000, 2000, 3000), "etcd": (900, 1000, 1700)}.items()
-        for rate in rates
-    ]
-    gaps = [Sample(case, "liferaft", {"gap": 25}) for case in ("kill -9", "SIGSTOP")]
-
-    write_pages(tmp_path, {"etcd-api": Results("A.", writes), "failover": Results("B.", gaps)})
-
-    page = (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
-    assert "| 64 in flight | 3,000 (2,000-9,000) **3.00** | 1,000 (900-1,700) |" in page
-    assert "Failed calls of etcd, 64 in flight: 3." in page
-    assert "Failed calls of liferaft" not in page
-    assert "This section was not measured." in page
-    assert "B. Sections: failover." in page
-    plot = "docs/explanation/benchmarks-failover.svg"
-    assert f"(../../{plot})" in page
-    assert ">liferaft<" in (tmp_path / plot).read_text(encoding="utf-8")
+def record(name: str, samples: list[Sample]) -> Record:
+    return record_of(SECTIONS[name], Results(samples), ORIGIN)
 
 
-def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path) -> None:
+def page_of(name: str, samples: list[Sample]) -> str:
+    return format_page({name: record(name, samples)})
+
+
+def one_rate(rate: float, steal: float | None = None) -> list[Sample]:
+    return [Sample("One caller", "liferaft", {"rate": rate}, steal=steal)]
+
+
+def test_the_committed_page_shows_the_committed_results() -> None:
+    assert (ROOT / PAGE).read_text(encoding="utf-8") == format_page(read_records(ROOT / RESULTS))
+
+
+@pytest.mark.parametrize("name", TOPICS)
+def test_the_committed_results_have_each_row_and_column(name: str) -> None:
+    figures = read_records(ROOT / RESULTS)[name].figures
+    ours = {(each.case, each.name) for each in figures if each.system == "liferaft"}
+
+    assert ours >= {(row.case, row.figure) for row in TOPICS[name].rows}
+    assert {each.system for each in figures} >= set(TOPICS[name].others)
+
+
+def test_liferaft_is_compared_with_the_best_other_system() -> None:
     rates = {"liferaft": 1000, "grpcio": 500, "grpc.aio": 2500, "RPyC": 200}
     calls = [Sample("200 B, 64 in flight", name, {"rate": rate}) for name, rate in rates.items()]
-    alone = [Sample("64 separate clients, one key", "liferaft", {"rate": n}) for n in (1, 900, 200)]
+
+    assert "| 200 bytes | 1,000 | 500 | 2,500 | 200 | 2.5 times worse |" in page_of("rpc", calls)
+
+
+def test_a_shorter_time_is_better_unless_it_is_similar() -> None:
     gaps = [
-        Sample("kill -9", "liferaft", {"gap": 10}, errors=2),
+        Sample("kill -9", "liferaft", {"gap": 10}),
         Sample("kill -9", "etcd", {"gap": 30}),
         Sample("SIGSTOP", "liferaft", {"gap": 1050}),
         Sample("SIGSTOP", "etcd", {"gap": 1000}),
     ]
-    measured = {"rpc": calls, "failover": gaps, "actors": alone}
 
-    write_pages(tmp_path, {name: Results("A.", samples) for name, samples in measured.items()})
+    page = page_of("failover", gaps)
 
-    lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
-    assert "| 200 bytes, 64 in flight | 1,000 | 2,500 | 200 | 2.5 times worse |" in lines
-    assert "| The leader is frozen, ms | 1,050 | 1,000 |  | similar |" in lines
-    assert "| The leader is killed, ms | 10.0 | 30.0 |  | 3.0 times better |" in lines
-    assert "| 64 separate clients, one key | 200 |  |  |  |" in lines
-    assert "| One caller | not measured |  |  |  |" in lines
-    assert lines.count("Failed calls of liferaft, kill -9: 2.") == 1
+    assert "| The leader is killed | 10.0 | 30.0 |  | 3.0 times better |" in page
+    assert "| The leader is frozen | 1,050 | 1,000 |  | similar |" in page
 
 
-def test_renewing_one_section_gives_the_pages_of_a_whole_run(tmp_path: Path) -> None:
-    def calls(origin: str, rate: float) -> Results:
-        rates = {"liferaft": rate, "Restate": 100, "PostgreSQL": 900}
-        return Results(origin, [Sample("One caller", k, {"rate": v}) for k, v in rates.items()])
+def test_a_table_has_its_command_its_machine_and_its_failed_calls() -> None:
+    page = page_of("failover", [Sample("kill -9", "liferaft", {"gap": 10}, errors=2)])
 
-    reads = Results("A.", [Sample("64 in flight", "liferaft", {"rate": 500})])
-    write_pages(tmp_path / "whole", {"etcd-api": reads, "actors": calls("C.", 300)})
-    write_pages(tmp_path, {"etcd-api": reads, "actors": calls("B.", 200)})
-
-    write_pages(tmp_path, {"actors": calls("C.", 300)}, only=["actors"])
-
-    for page in (SUMMARY, MEASUREMENTS):
-        assert (tmp_path / "whole" / page).read_bytes() == (tmp_path / page).read_bytes()
-    assert b"| 300 | 100 | 900 | 3.0 times better |" in (tmp_path / SUMMARY).read_bytes()
+    assert "Measured on 2 cores with Python 3.11.7:" in page
+    assert "`python -m tools.bench compare failover --rounds 5`" in page
+    assert "Failed calls of liferaft, kill -9: 2." in page
+    assert "This section was not measured." in page
 
 
 @pytest.mark.parametrize("name", ["first-call", "large-results", "key-value"])
@@ -84,30 +87,30 @@ async def test_a_section_with_ranges_is_run_three_times(name: str) -> None:
     assert [each.run for each in samples] == [1, 2, 3]
 
 
-def test_each_client_of_etcd_gets_a_ratio_with_its_range_over_the_runs(tmp_path: Path) -> None:
+def test_systems_are_similar_if_the_runs_disagree() -> None:
     runs: dict[str, list[tuple[int, ...]]] = {
         "liferaft": [(100, 200, 900), (300,), (400,)],
         ETCD_PYTHON: [(100,), (100,), (250,)],
         ETCD_CPP: [(800,), (600,), (320,)],
     }
     samples = [
-        Sample("Writes, 1 in flight", system, {"rate": value, "p50": value}, run=run)
+        Sample("Writes, 1 in flight", system, {"rate": value}, run=run)
         for system, own in runs.items()
         for run, rounds in enumerate(own, 1)
         for value in rounds
     ]
 
-    write_pages(tmp_path, {"key-value": Results("A.", samples, {"etcd": "3.4.23"})})
+    ours, python, cpp = record("key-value", samples).figures
+    page = page_of("key-value", samples)
 
-    page = (tmp_path / SUMMARY).read_text(encoding="utf-8")
+    assert ours.values == [200, 300, 400]
+    assert python.ratio_range == (1.6, 3.0)
+    assert cpp.ratio_range == (0.25, 1.25)
     assert "| etcd 3.4.23 with Python client | etcd 3.4.23 with C++ client |" in page
-    figures = "| 300 | 100 | 600 |  |"
-    assert f"client {figures} 3.00 (1.60 to 3.00) | slower: 0.50 (0.25 to 1.25) |" in page
-    assert f"in ms {figures} slower: 0.33 (0.33 to 0.62) | 2.00 (0.80 to 4.00) |" in page
-    assert "| 300 (200-400) **0.50** |" in (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
+    assert "one client | 300 | 100 | 600 |  | 3.0 times better | similar |" in page
 
 
-def test_a_ratio_of_small_calls_is_the_median_of_the_rounds(tmp_path: Path) -> None:
+def test_a_ratio_of_small_calls_is_the_median_of_the_rounds() -> None:
     rounds = {"liferaft": (200, 400, 300), "RPyC": (100, 200, 300)}
     samples = [
         Sample("1 thread", system, {"rate": rate})
@@ -115,95 +118,51 @@ def test_a_ratio_of_small_calls_is_the_median_of_the_rounds(tmp_path: Path) -> N
         for rate in rates
     ]
 
-    write_pages(tmp_path, {"first-call": Results("A.", samples)})
+    tables = format_tables(SECTIONS["first-call"], record("first-call", samples))
 
-    assert "| One thread | 2.00 (2.00 to 2.00) |" in (tmp_path / SUMMARY).read_text("utf-8")
-    assert "| 300 (200-400) **2.00** |" in (tmp_path / MEASUREMENTS).read_text("utf-8")
-
-
-def test_more_than_two_speed_ratios_get_their_own_table(tmp_path: Path) -> None:
-    times = {"liferaft": 20, "managers": 10, "Pyro5": 80, "FastAPI": 30}
-    samples = [Sample("10 MB of bytes", name, {"time": time}) for name, time in times.items()]
-
-    write_pages(tmp_path, {"large-results": Results("A.", samples, {"FastAPI": "0.1"})})
-
-    lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
-    assert "|  | liferaft | managers | Pyro5 | FastAPI 0.1 |" in lines
-    assert "| 10 MB of bytes | 20.0 | 10.0 | 80.0 | 30.0 |" in lines
-    ratios = "slower: 0.50 (0.50 to 0.50) | 4.00 (4.00 to 4.00) | 1.50 (1.50 to 1.50)"
-    assert f"| 10 MB of bytes | {ratios} |" in lines
+    assert "| 1 thread | 300 (200-400) | 200 (100-300) **2.00** |" in tables
 
 
-def test_each_section_keeps_the_day_of_its_own_measurement(tmp_path: Path) -> None:
-    write_pages(tmp_path, {"idle": reads_with(0, "`compare` on 2020-02-03: 2 cores.")})
+@pytest.mark.parametrize(("steal", "has_warning"), [(0.1, False), (0.11, True)])
+def test_a_round_with_too_much_steal_is_named(steal: float, has_warning: bool) -> None:
+    page = page_of("actors", one_rate(500, steal))
 
-    write_pages(tmp_path, {"rpc": reads_with(0, describe_origin("compare", {}))}, only=["rpc"])
-
-    before, _, idle = (tmp_path / SUMMARY).read_text(encoding="utf-8").partition("## An idle")
-    assert "Measured on 2020-02-03." in idle
-    assert before.count("Measured on ") == 1
-    assert "2020-02-03" not in before
+    assert ('in a round of "One caller"' in page) == has_warning
 
 
-def test_a_section_without_samples_does_not_replace_its_old_figures(tmp_path: Path) -> None:
-    write_pages(tmp_path, {"upgrade": Results("A.", [Sample("9 records", "x", {"pause": 2})])})
-
-    with pytest.raises(ConfigurationError, match="no samples of upgrade"):
-        write_pages(tmp_path, {}, only=["upgrade"])
-
-    assert "| 9 records | 2.00 |" in (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
+@pytest.mark.parametrize(("steal", "text"), [(0.25, "up to 25.0%"), (None, "not measured for")])
+def test_the_page_states_the_steal(steal: float | None, text: str) -> None:
+    assert text in " ".join(page_of("actors", one_rate(500, steal)).split())
 
 
-def introduction(page: Path) -> str:
-    return " ".join(page.read_text(encoding="utf-8").partition("\n## ")[0].split())
+@pytest.fixture
+def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return a repository with two stored sections, of which one has a newer run."""
+    monkeypatch.setattr(command, "ROOT", tmp_path)
+    monkeypatch.setattr(command, "LATEST", tmp_path / "latest.json")
+    old = {"actors": record("actors", one_rate(200)), "rpc": record("rpc", one_rate(100))}
+    update_records(tmp_path / RESULTS, old)
+    update_records(tmp_path / "latest.json", {"actors": record("actors", one_rate(300))})
+    return tmp_path
 
 
-def reads_with(steal: float | None, origin: str = "A.") -> Results:
-    return Results(origin, [Sample("64 in flight", "liferaft", {"rate": 500}, steal=steal)])
+def test_the_page_is_written_without_the_latest_run(root: Path) -> None:
+    command.page()
+
+    assert "| One caller | 200 |" in (root / PAGE).read_text(encoding="utf-8")
 
 
-def test_the_pages_state_the_steal_and_mark_the_rows_above_the_limit(tmp_path: Path) -> None:
-    samples = [
-        Sample("1 thread", "liferaft", {"rate": 500}, steal=0.0),
-        Sample("1 thread", "RPyC", {"rate": 400}, steal=0.25),
-        Sample("8 threads", "liferaft", {"rate": 300}, steal=0.1),
-    ]
-    calls = [Sample("200 B, 64 in flight", "grpcio", {"rate": 200}, steal=0.11)]
+def test_an_update_replaces_only_the_sections_that_were_run(root: Path) -> None:
+    command.page(update=True)
 
-    write_pages(tmp_path, {"first-call": Results("A.", samples), "rpc": Results("A.", calls)})
-
-    for page in (SUMMARY, MEASUREMENTS):
-        assert "took up to 25.0% of the CPU time" in introduction(tmp_path / page)
-        assert "not measured" not in introduction(tmp_path / page)
-    summary = (tmp_path / SUMMARY).read_text(encoding="utf-8")
-    assert "| One thread † | 500 |" in summary
-    assert "| 8 threads | 300 |" in summary
-    measurements = (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
-    assert "| 1 thread † | 500 " in measurements
-    assert "| 8 threads | 300 |" in measurements
-    assert "| grpcio † | 200 |" in measurements
+    assert "| One caller | 300 |" in (root / PAGE).read_text(encoding="utf-8")
+    assert median(read_records(root / RESULTS)["rpc"].figures[0].values) == 100
 
 
-@pytest.mark.parametrize(("steal", "has_legend"), [(0.1, False), (0.11, True)])
-def test_the_mark_is_explained_only_above_the_limit(
-    tmp_path: Path, steal: float, has_legend: bool
-) -> None:
-    write_pages(tmp_path, {"rpc": reads_with(steal)})
+def test_a_section_without_a_new_run_is_not_updated(root: Path) -> None:
+    before = read_records(root / RESULTS)
 
-    assert ("†" in introduction(tmp_path / SUMMARY)) == has_legend
+    with pytest.raises(ConfigurationError, match="run `compare` first"):
+        command.page("actors", "rpc", update=True)
 
-
-def test_the_pages_say_that_steal_was_not_measured(tmp_path: Path) -> None:
-    write_pages(tmp_path, {"rpc": reads_with(None)})
-
-    for page in (SUMMARY, MEASUREMENTS):
-        assert "was not measured" in introduction(tmp_path / page)
-
-
-def test_renewing_one_section_keeps_the_steal_of_the_others(tmp_path: Path) -> None:
-    write_pages(tmp_path, {"etcd-api": reads_with(0.25), "idle": reads_with(None)})
-
-    write_pages(tmp_path, {"upgrade": reads_with(0.01)}, only=["upgrade"])
-
-    assert "up to 25.0%" in introduction(tmp_path / MEASUREMENTS)
-    assert "not measured for some sections" in introduction(tmp_path / MEASUREMENTS)
+    assert read_records(root / RESULTS) == before

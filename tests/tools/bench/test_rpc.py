@@ -11,7 +11,7 @@ from tools.bench import blocking, first_call, large_results, rpc, rpc_clients
 from tools.bench.rpc import LIBRARIES, remote_calls
 from tools.bench.samples import Options
 from tools.bench.shapes import Catalog
-from tools.bench.summary import TOPICS
+from tools.bench.topics import TOPICS
 
 pytestmark = pytest.mark.processes
 
@@ -39,19 +39,19 @@ async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-async def test_the_first_example_is_measured_in_each_form_that_the_summary_shows() -> None:
+async def test_the_first_example_is_measured_in_each_form_that_the_page_shows() -> None:
     systems = ["liferaft", "RPyC", "Pyro5", "managers", "FastAPI"]
+    cases = frozenset(row.case for row in TOPICS["first-call"].rows)
+    options = Options(rounds=1, seconds=0.05, cases=cases)
 
-    samples = await measure_with_calls(first_call.first_call, Options(rounds=1, seconds=0.05))
+    samples = await measure_with_calls(first_call.first_call, options)
 
     assert ["liferaft", "RPyC"] == [s.system for s in samples if s.case == "1 thread, TLS"]
     assert ["liferaft", "RPyC", "Pyro5"] == [s.system for s in samples if s.case == "2 threads"]
     assert systems == [s.system for s in samples if s.case == "1 thread"]
     assert systems == [s.system for s in samples if s.case == "1 thread with pauses of 30 ms"]
     for system in ("liferaft", "RPyC"):
-        assert {row.case for row in TOPICS[0].rows} == {
-            s.case for s in samples if s.system == system
-        }
+        assert cases == {s.case for s in samples if s.system == system}
     assert all(sample.figures["rate"] > 0 for sample in samples)
 
 

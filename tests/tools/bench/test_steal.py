@@ -87,7 +87,7 @@ def test_the_failed_calls_of_a_replaced_round_still_count(tmp_path: Path) -> Non
     samples = measure(tmp_path, [38, 0], errors=3)
 
     assert sum(each.errors for each in samples) == 6
-    assert Results("", samples).rounds("attempt") == {"a": {"case": [1]}}
+    assert Results(samples).rounds("attempt") == {"a": {"case": [1]}}
 
 
 def test_the_systems_alternate_also_when_a_round_is_repeated(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The sections about the calls and queries of actors. `sections` describes them."""
+"""The sections about the calls and queries of actors."""
 
 import time
 from collections.abc import AsyncIterator
@@ -70,7 +70,7 @@ async def _measure(case: str, system: System, load: Load, seconds: float) -> Sam
 
 
 async def workers(options: Options) -> AsyncIterator[Sample]:
-    """Measure methods that compute, on one cluster with one worker and one with two."""
+    """Measure methods that compute for 5 ms, on one cluster with one worker and one with two."""
     async with Liferaft("compute") as one, Liferaft("compute", workers=2) as two:
         systems = {"1 worker process": one, "2 worker processes": two}
         for system in systems.values():
