@@ -50,6 +50,9 @@ class Auction:
     def lot(self) -> Lot:
         return Lot()
 
+    def price(self) -> int:
+        return 1
+
     def prices(self) -> Iterator[int]:
         # A server frees the cycles of a long stream only at a full collection. Its memory would
         # then rise and fall in periods that are longer than a window of the verdict.

@@ -19,6 +19,8 @@ TIMEOUT = 60.0
 YEAR = 365 * 86400.0
 VISITORS = 5
 """Connected visitors. Each stays for 5 s, so it lives through a fork for a comparison."""
+BURST = 30
+"""Plain calls in a row. After the first few, a stub opens a line for them."""
 
 BUSY = (
     TimeoutError,
@@ -40,9 +42,9 @@ class Load:
         self._config = config
         self._host = host
         self._token = dashboard_token
-        self._client, served = _clients(config, host)
+        self._client, self._served = _clients(config, host)
         self._seats = self._client.connect(Seats)
-        self._auction = served.connect(Auction)
+        self._auction = self._served.connect(Auction)
         self._carts = liferaft.Actors(Cart, cluster=self._client)
         self._session = recipes.Session(self._client, ttl=TIMEOUT)
         self._store = recipes.Store(self._client)
@@ -58,6 +60,7 @@ class Load:
         return {
             self.visit: 1.0,
             self.use_objects: 2.0,
+            self.use_lines: 2.0,
             self.use_actors: 2.0,
             self.use_recipes: 2.0,
             self.use_http: 2.0,
@@ -82,6 +85,13 @@ class Load:
         self._seats.free(key)
         self._auction.lot().bid(lambda _: None)
         next(self._auction.prices())
+
+    def use_lines(self, key: str) -> None:
+        with self._served.connect(Auction) as passer_by:
+            for _ in range(BURST):
+                passer_by.price()
+                self._auction.price()
+                self._seats.is_held(key)
 
     def use_actors(self, key: str) -> None:
         self._carts[key].fill(3000, YEAR)
@@ -133,13 +143,15 @@ def _run_client(config: str, host: str, key: str) -> None:
 
 
 def _hold_and_die(config: str, host: str, key: str) -> None:
-    """Kill this process while it has a watch, a reference, a stream and a lock."""
+    """Kill this process while it has a line, a watch, a reference, a stream and a lock."""
     cluster, served = _clients(config, host)
     cart = liferaft.Actors(Cart, cluster=cluster)[key]
     cart.fill(10, 2.0)
     sizes = iter(liferaft.watch(cart.size))
     next(sizes)
     auction = served.connect(Auction)
+    for _ in range(BURST):
+        auction.price()
     lot = auction.lot()
     lot.bid(lambda _: None)
     prices = auction.prices()
