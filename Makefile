@@ -72,9 +72,9 @@ fix: $(VENV)/.style ## Format the code, and correct what ruff can correct
 docs: $(VENV)/.docs ## Build the documentation site in build/site
 	@$(BIN)/python -m tools.docs.site
 
-bench: $(VENV)/.bench $(VENV)/.etcd ## Compare the speed with etcd and other libraries, and write the benchmark pages
+bench: $(VENV)/.bench $(VENV)/.etcd ## Compare the speed with etcd and other libraries, and write the page of benchmarks
 	@$(BIN)/python -m tools.bench compare $(ARGS)
-	@$(BIN)/python -m tools.bench page .
+	@$(BIN)/python -m tools.bench page --update
 
 soak: SECONDS ?= 600
 soak: $(VENV)/.test $(VENV)/.fuzz $(VENV)/.bench ## Run the long tests with new random seeds: make soak SECONDS=3600 [PART=schedules]
