@@ -41,25 +41,22 @@ def test_the_code_of_a_page_prints_what_the_page_shows(name: str, tmp_path: Path
 @pytest.mark.slow
 @pytest.mark.processes
 def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None:
-    """The other tests use the source tree, and an environment with all optional packages."""
-    (command,) = re.findall(r"\$ (pip install .*)", PAGES["README.md"])
+    """The other tests use an environment with all optional packages, and with the tools."""
     programs = tmp_path / "venv" / "bin"
-    subprocess.run([sys.executable, "-m", "venv", programs.parent], check=True)
+    as_make_demo = [f"VENV={programs.parent}", f"PYTHON={sys.executable}", programs.parent / ".cli"]
+    subprocess.run(["make", *as_make_demo], cwd=ROOT, check=True)
+    (command,) = re.findall("`(pip install .*?)`", PAGES["README.md"])
     install = [*shlex.split(command), "-q", "-c", "constraints.txt"]
-    subprocess.run([programs / "python", "-m", *install], cwd=ROOT, check=True)
-
-    steps, _, rest = PAGES["README.md"].partition("## Also included")
-    included = re.findall("`(liferaft .*?)`", rest.partition("\n## ")[0])
-    lock, dashboard = included
     (tutorial,) = re.findall(r"\$ (liferaft up.*)", PAGES["docs/tutorial/actors.md"])
     (tmp_path / "deploy.sh").write_text("#!/bin/sh\necho deployed\n")
     (tmp_path / "deploy.sh").chmod(0o755)
 
     with open_shell(tmp_path, programs) as shell:
-        shell.follow(steps)
+        shell.follow(PAGES["README.md"])
+        subprocess.run([programs / "python", "-m", *install], cwd=ROOT, check=True)
         shell.check("export BROWSER=true", "")
-        shell.check(lock, "deployed")
-        shell.check(f"{dashboard} --listen 127.0.0.1:0 &", "The dashboard is at")
+        shell.check("liferaft lock deploy -- ./deploy.sh", "deployed")
+        shell.check("liferaft dashboard --listen 127.0.0.1:0 &", "The dashboard is at")
         shell.check("liferaft init n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3", "... Check it with: ...")
         shell.check(
             "liferaft up # exit status 2", "liferaft: a cluster already runs ... Ctrl-C ..."
