@@ -46,11 +46,8 @@ def names(page: str, section: str = "") -> list[str]:
 
 
 def test_the_index_links_every_page() -> None:
-    linked = [
-        f"{folder}/{link}"
-        for folder in ("docs", "docs/development")
-        for link in re.findall(r"^- \[.*?\]\((\w.*?)\)", PAGES[f"{folder}/README.md"], re.MULTILINE)
-    ]
+    links = re.findall(r"^- \[.*?\]\((\w.*?)\)", PAGES["docs/README.md"], re.MULTILINE)
+    linked = [f"docs/{link}" for link in links]
     pages = [name for name in PAGES if name.startswith("docs/")]
 
     assert sorted(pages) == sorted(["docs/README.md", *linked])
