@@ -12,14 +12,9 @@ from liferaft.errors import DamagedLog, DiskFailed, DiskFull, InvariantViolated
 from liferaft.raft.types import Entry, EntryId, HardState, TermRun
 from liferaft.storage.directory import segment_path
 from liferaft.storage.disk import File
-from liferaft.storage.wal.log import (
-    BATCH_BYTES_MAX,
-    RETRY_INTERVAL,
-    SEAL_AFTER,
-    SMALL_BYTES_MAX,
-    WriteAheadLog,
-)
+from liferaft.storage.wal.log import RETRY_INTERVAL, SEAL_AFTER, WriteAheadLog
 from liferaft.storage.wal.recovery import Recovered
+from liferaft.storage.wal.stored_log import BATCH_BYTES_MAX, SMALL_BYTES_MAX
 from liferaft.testing.sim.environment.faulty_disk import FAST_LATENCY, FaultyDisk, Operation
 from tests.storage.logs import DIRECTORY, OpenLog, make_entries, open_log, read_log
 

@@ -14,7 +14,8 @@ entries, so the node does not start.
 
 Modules:
 
-- `log`: appending, batches, reading, compaction
+- `log`: the queue of appends, the task that writes it, and reading
+- `stored_log`: writes a batch as a record, and begins and drops segments
 - `recovery`: reading the log when the node starts
 - `index`: the term and the file position of each entry, in memory
 - `segment`: creating, writing and reading the files
