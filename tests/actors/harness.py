@@ -8,7 +8,7 @@ import liferaft
 from liferaft.actors.store import ActorStore
 from liferaft.client.client import default_clients
 from liferaft.testing import SimulatedCluster
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 
 effects: list[str] = []
 """What the methods have done outside of the cluster."""

@@ -8,7 +8,7 @@ import pytest
 from liferaft import acall
 from liferaft.admin.health import ClusterStatus
 from liferaft.recipes.todo import TodoList
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.admin.reports import cluster_status
 from tests.replicated.schedules.harness import FIRST_SEED, SEEDS

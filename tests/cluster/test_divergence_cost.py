@@ -9,7 +9,7 @@ import pytest
 import liferaft
 from liferaft.cluster import divergence
 from liferaft.errors import ConfigurationError
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of
 from tests.support.stubs import stub_of

@@ -8,7 +8,7 @@ import pytest
 from liferaft.cluster import divergence
 from liferaft.errors import ConfigurationError, InvariantViolated
 from liferaft.testing.sim.checks import replicas
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.support.stubs import stub_of
 

@@ -10,7 +10,7 @@ import pytest
 
 from liferaft import RECIPES
 from liferaft.replicated.state.digest import encoded_state
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 
 BAD_SECONDS = [-1.0, float("nan"), float("inf"), 1e10]

@@ -14,7 +14,7 @@ from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.serving.waiting import WaitingQueries
 from liferaft.storage.blobs.values import id_of
 from liferaft.storage.fork import Progress, run_forked
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.support.stubs import stub_of
 

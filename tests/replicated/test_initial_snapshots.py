@@ -7,7 +7,7 @@ from liferaft.cluster.divergence import Verdict
 from liferaft.replicated.command import CommandKind
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.rpc.wire.codec import encode
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cli.commands.test_wal_entries import internal
 from tests.support.stubs import stub_of

@@ -8,7 +8,7 @@ import liferaft
 from liferaft.replicated.log_time import LeaderClock, LogTime
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.sessions import SESSION_IDLE_MAX
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.upgrades.test_coordinator import administer
 from tests.replicated.lease_lock import Held, LeaseLock, LockTaken

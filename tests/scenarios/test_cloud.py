@@ -12,7 +12,7 @@ from liferaft.cluster.admin.service import AdminService
 from liferaft.errors import Overloaded
 from liferaft.raft.config import RaftConfig
 from liferaft.testing.sim.environment.network import Conditions
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tools.sim.faults.conditions import Cloud, lasting
 

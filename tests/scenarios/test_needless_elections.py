@@ -14,7 +14,7 @@ from liferaft.errors import LiferaftError
 from liferaft.raft.config import PROFILES
 from liferaft.recipes.todo import TodoList
 from liferaft.testing.sim.environment.network import Conditions
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.support.stubs import stub_of
 

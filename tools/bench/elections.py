@@ -18,7 +18,8 @@ from liferaft.raft.state import Follower
 from liferaft.recipes.todo import TodoList
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.testing.sim.environment.network import FAIR, Conditions
-from liferaft.testing.sim.world import DISK_LATENCY_MAX, Settings
+from liferaft.testing.sim.settings import Settings
+from liferaft.testing.sim.world import DISK_LATENCY_MAX
 from liferaft.testing.simulated import SimulatedCluster
 
 

@@ -14,7 +14,8 @@ from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import NodeId
 from liferaft.testing.sim.environment.fault_log import FaultLog
 from liferaft.testing.sim.report.events import CycleObserver
-from liferaft.testing.sim.world import DATA, MakeMachine, Settings, World
+from liferaft.testing.sim.settings import Settings
+from liferaft.testing.sim.world import DATA, MakeMachine, World
 from tools.sim import tokens
 from tools.sim.checks.blobs import BlobChecker
 from tools.sim.checks.releases import TALLY, ReleasedMachine, Releases

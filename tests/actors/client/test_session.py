@@ -12,7 +12,7 @@ from liferaft.actors.store import ActorStore
 from liferaft.rpc.protocol.core import RpcProtocol
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.testing import SimulatedCluster
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from tests.actors.harness import Probe, effects, notes, probes, scripted, simulated
 
 

@@ -32,7 +32,8 @@ from liferaft.storage.directory import DataDirectory, Founding, Identity, open_d
 from liferaft.storage.snapshots.restore import restore_backup
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from liferaft.testing.sim.environment.loop import run_simulated
-from liferaft.testing.sim.world import Settings, World
+from liferaft.testing.sim.settings import Settings
+from liferaft.testing.sim.world import World
 from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)

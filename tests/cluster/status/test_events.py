@@ -16,7 +16,7 @@ from liferaft.errors import DiskFailed, DiskFull
 from liferaft.raft.effects import ConfigurationChanged, RoleChanged
 from liferaft.raft.types import Configuration, Snapshot
 from liferaft.recipes.todo import TodoList
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.raft.harness import Cluster as Cores
 

@@ -13,7 +13,7 @@ from liferaft.cluster.upgrades.state_transfer import DECIDE_AFTER
 from liferaft.errors import ConfigurationError, DeadlineExceeded
 from liferaft.raft.core import RaftCore
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of
 from tests.replicated.tills import Edited, Second, Till, deploy

@@ -14,7 +14,7 @@ from liferaft.raft.config import RaftConfig
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state import graph
 from liferaft.testing.sim import world
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.upgrades.banks import Cents, Edited, Euros, call, roll
 

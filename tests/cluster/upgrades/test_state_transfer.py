@@ -13,7 +13,7 @@ from liferaft.cluster.upgrades.state_transfer import StateTransfer
 from liferaft.errors import CannotApply, LiferaftError, Refused, RemoteError
 from liferaft.raft.types import NodeId
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.support.stubs import stub_of
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 import liferaft
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.testing.sim.world import Settings, draw_settings
+from liferaft.testing.sim.settings import Settings, draw_settings
 from liferaft.testing.simulated import SimulatedCluster
 
 SEEDS = 8

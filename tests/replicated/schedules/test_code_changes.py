@@ -7,7 +7,7 @@ from itertools import pairwise
 
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.raft.config import RaftConfig
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import seeds, until
 from tests.replicated.tills import Edited, Second, Till, deploy

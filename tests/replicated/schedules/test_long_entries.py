@@ -4,7 +4,7 @@ import asyncio
 from functools import partial
 from typing import Any
 
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of, seeds, settings_of, until
 from tests.support.stubs import stub_of

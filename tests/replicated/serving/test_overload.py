@@ -11,7 +11,7 @@ import pytest
 
 from liferaft.errors import LiferaftError, Overloaded
 from liferaft.raft.config import RaftConfig
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tools.sim.dictionary import Dictionary
 

@@ -10,7 +10,7 @@ import pytest
 from liferaft import DeadlineExceeded, NoLeader
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.runtime.typed_calls import call_as_poll
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.board import Board, start, waiting_on
 from tests.support.stubs import stub_of

@@ -17,7 +17,7 @@ from liferaft.errors import (
 )
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import core_of
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of
 from tests.replicated.tills import deploy

@@ -16,7 +16,7 @@ from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.rpc.manual_client import INCREMENT, INTERFACE, ManualClient
 from tools.sim.dictionary import Dictionary

@@ -12,7 +12,8 @@ import pytest
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import TodoList
 from liferaft.testing.sim.environment.loop import running_loop
-from liferaft.testing.sim.world import Settings, World
+from liferaft.testing.sim.settings import Settings
+from liferaft.testing.sim.world import World
 from liferaft.testing.simulated import SimulatedCluster
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from liferaft.raft.config import RaftConfig
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from tools.sim.builtin import BuiltinWorkload
 from tools.sim.options import OwnOptions
 from tools.sim.run import OwnSimulation

@@ -22,8 +22,8 @@ from liferaft.storage.blobs.store import BLOBS_DIRECTORY
 from liferaft.storage.blobs.values import BlobId, verify
 from liferaft.storage.snapshots.file import read_state, verify_snapshot
 from liferaft.testing.sim.checks.violation import PropertyViolated
+from liferaft.testing.sim.disk_damage import DiskDamage
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
-from liferaft.testing.sim.world import DiskDamage
 
 BLOB_MARKS: Final = (
     "a query waits for a blob",

@@ -15,7 +15,7 @@ from liferaft.recipes.todo import TodoList
 from liferaft.replicated.sessions import SessionTable
 from liferaft.rpc.transport.leaky import Leak
 from liferaft.testing.sim.checks.violation import violated_property
-from liferaft.testing.sim.world import Settings
+from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from liferaft_playground import actions
 from liferaft_playground.actions import CLIENTS, Action, Rule, Run

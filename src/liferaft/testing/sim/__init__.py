@@ -24,6 +24,8 @@ Each module imports only modules further down in this list:
 - `worker`, `client`, `threads`: run the workers of actors and the helpers of recipes.
 - `workloads`: the simulated clients, and the workload that consists of a user's functions.
 - `world`: the cluster; starts, crashes and pauses its nodes.
+- `settings`: the settings of the nodes, which a run draws from its seed.
+- `disk_damage`: the damaged disks, and how much more damage the cluster survives.
 - `checks`: safety properties and coverage.
 - `report`: the event file and the HTML timeline.
 - `triggers`: actions at an exact moment, such as a crash right after a commit.

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from liferaft.testing.sim.world import draw_settings
+from liferaft.testing.sim.settings import draw_settings
 from tools.sim.faults.conditions import KIND
 from tools.sim.options import OwnOptions
 from tools.sim.run import simulate
