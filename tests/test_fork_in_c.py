@@ -20,7 +20,7 @@ import liferaft
 from liferaft.recipes import AsyncCounters, Counters, Session
 from liferaft.recipes.todo import TodoList
 from liferaft.rpc.runtime.bridge import Bridge
-from liferaft.system import operating_system
+from liferaft.system import event_loops
 
 address = sys.argv[1]
 lists = liferaft.Actors(TodoList, cluster=address)
@@ -39,7 +39,7 @@ def is_child():
     pid = ctypes.PyDLL(None).fork()
     if pid == 0:
         signal.alarm(50)
-        operating_system._EXIT_WAIT_MAX = 100  # The exit must not wait for the parent's loop.
+        event_loops._EXIT_WAIT_MAX = 100  # The exit must not wait for the parent's loop.
         return True
     has_forked.set()
     assert 0 == os.waitpid(pid, 0)[1]

@@ -17,7 +17,7 @@ from liferaft.cluster.node import ClusterNode
 from liferaft.node import runner
 from liferaft.storage.directory import lock_directory
 from liferaft.storage.disk import SystemDisk, SystemFile
-from liferaft.system import operating_system
+from liferaft.system import owners
 from tests.cli.harness import run_nodes_in_this_thread
 
 IsRestarted = Callable[..., bool]
@@ -88,7 +88,7 @@ def test_root_does_not_start_a_node_in_the_folder_of_another_user(
 ) -> None:
     if os.geteuid() == 0:
         os.chown(".", 10001, -1)
-    monkeypatch.setattr(operating_system, "is_root", lambda: True)
+    monkeypatch.setattr(owners, "is_root", lambda: True)
     monkeypatch.setattr(runner, "serve_node", AsyncMock())
 
     assert not is_restarted()

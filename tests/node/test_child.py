@@ -11,7 +11,7 @@ import pytest
 
 import liferaft
 from liferaft.node.child import ChildProcess
-from liferaft.system.operating_system import end_descriptor
+from liferaft.system.processes import end_descriptor
 
 pytestmark = pytest.mark.processes
 

@@ -11,7 +11,7 @@ import pytest
 import liferaft
 from liferaft.node.local_cluster import free_addresses
 from liferaft.recipes.todo import Todo
-from liferaft.system.operating_system import wait_readable
+from liferaft.system.processes import wait_readable
 from tests.cli.harness import DEADLINE, running_node
 
 MODULE = """

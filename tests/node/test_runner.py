@@ -10,7 +10,7 @@ import pytest
 
 from liferaft.client.node_settings import NodeSettings
 from liferaft.node import runner
-from liferaft.system.operating_system import new_event_loop
+from liferaft.system.event_loops import new_event_loop
 
 
 def test_the_loop_does_not_cache_its_clock() -> None:

@@ -41,7 +41,7 @@ from liferaft.rpc.client import lines
 from liferaft.rpc.client.line_calls import PATIENCE, Line, LineCopy
 from liferaft.rpc.protocol.last_call import Action, LastCall
 from liferaft.rpc.transport.line_socket import LineSocket
-from liferaft.system.operating_system import new_event_loop
+from liferaft.system.event_loops import new_event_loop
 
 HOST = "127.0.0.1"
 EPISODE_CALLS = 4_000

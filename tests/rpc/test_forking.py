@@ -18,7 +18,7 @@ from liferaft.rpc.context import deadline
 from liferaft.rpc.runtime.bridge import Bridge
 from liferaft.rpc.runtime.stub import StubCore
 from liferaft.rpc.transport import descriptors
-from liferaft.system.operating_system import without_fork_warning
+from liferaft.system.processes import without_fork_warning
 
 pytestmark = pytest.mark.processes
 

@@ -173,7 +173,7 @@ def test_a_destructor_at_the_exit_does_not_wait_for_the_ended_loop() -> None:
 LATE_EVENT = """
 import asyncio, atexit, ctypes, socket, threading
 import liferaft
-from liferaft.system import operating_system
+from liferaft.system import event_loops
 from liferaft.rpc.runtime.bridge import BackgroundLoop
 
 async def wake_after_the_interpreter():
@@ -197,7 +197,7 @@ def test_such_an_event_does_not_crash_a_loop_that_a_thread_starts_during_the_exi
 
         def run_loop():
             may_start.wait()
-            loop = operating_system.new_event_loop()
+            loop = event_loops.new_event_loop()
             loop.run_until_complete(wake_after_the_interpreter())
             loop.call_soon(is_ready.set)
             loop.run_forever()
@@ -232,12 +232,12 @@ def test_a_stub_works_until_the_interpreter_stops_its_threads() -> None:
 
 def test_the_loop_does_not_pause_before_the_last_atexit_function() -> None:
     first = "import atexit; atexit.register(lambda: print(double(1)))"
-    assert "2" == output_of(first, START, "liferaft.system.operating_system._EXIT_PAUSE = 1000")
+    assert "2" == output_of(first, START, "liferaft.system.event_loops._EXIT_PAUSE = 1000")
 
 
 def test_the_loop_does_not_pause_when_the_atexit_functions_are_cleared() -> None:
     program = """
-        liferaft.system.operating_system._EXIT_PAUSE = 1000
+        liferaft.system.event_loops._EXIT_PAUSE = 1000
         atexit._clear()
         with server, stub:
             print(double(1))
@@ -247,10 +247,10 @@ def test_the_loop_does_not_pause_when_the_atexit_functions_are_cleared() -> None
 
 def test_the_exit_does_not_wait_for_a_closed_loop_or_that_of_the_parent() -> None:
     program = """
-        liferaft.system.operating_system._EXIT_WAIT_MAX = 1000
+        liferaft.system.event_loops._EXIT_WAIT_MAX = 1000
         if os.fork():
             print(os.wait()[1])
-            closed = liferaft.system.operating_system.new_event_loop()
+            closed = liferaft.system.event_loops.new_event_loop()
             closed.close()
     """
     assert "0" == output_of(START, program)

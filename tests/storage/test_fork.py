@@ -19,7 +19,8 @@ from liferaft.errors import DiskFailed
 from liferaft.storage.blobs.values import Verified
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.fork import FROZEN_BY_PYTHON_MAX, Progress, _SharedObjects, run_forked
-from liferaft.system.operating_system import CAN_FORK, close_descriptors_from
+from liferaft.system.operating_system import CAN_FORK
+from liferaft.system.resources import close_descriptors_from
 from tools.processes import resident_bytes
 
 

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 from typing_extensions import override
 
-from liferaft.system import operating_system
+from liferaft.system import files
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk, Naming
 
 
@@ -48,6 +48,6 @@ def system_syncs() -> Iterator[list[int]]:
 
     with (
         patch.object(os, "fdatasync", record, create=True),
-        patch.object(operating_system, "sync_all", record),
+        patch.object(files, "sync_all", record),
     ):
         yield inodes

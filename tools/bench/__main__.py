@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.rpc.runtime.stub import wait_log
-from liferaft.system.operating_system import new_event_loop
+from liferaft.system.event_loops import new_event_loop
 from tools.bench.builds import ROOT, WORKING_TREE, build_of_commit
 from tools.bench.counts import SCENARIOS, count_work, write_budgets
 from tools.bench.origin import Origin, current_origin

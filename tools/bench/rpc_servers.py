@@ -21,7 +21,7 @@ from typing import Any, Final
 import msgspec
 
 from liferaft.rpc.transport.tls import Tls
-from liferaft.system.operating_system import new_event_loop
+from liferaft.system.event_loops import new_event_loop
 from tools.bench.rpc_service import HOST, Counter, Order, OrderBook, Orders, Receipt, Sink
 from tools.bench.shapes import Catalog, Product, ProductModel, SqlRow
 

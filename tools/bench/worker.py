@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar, TypeVarTuple, get_type_hints
 import msgspec
 
 from liferaft.errors import LiferaftError
-from liferaft.system.operating_system import new_event_loop
+from liferaft.system.event_loops import new_event_loop
 from tools.bench.builds import Build
 
 LINE_BYTES_MAX: Final = 2**30

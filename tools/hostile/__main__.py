@@ -16,7 +16,7 @@ import msgspec
 from liferaft.node.child import watch_stdin
 from liferaft.rpc.runtime.stub import wait_log
 from liferaft.rpc.transport.tls import Tls
-from liferaft.system.operating_system import new_event_loop
+from liferaft.system.event_loops import new_event_loop
 from tools.hostile.attacks import ATTACKS, Target
 from tools.hostile.measure import Outcome, attack, measure, serve, table
 

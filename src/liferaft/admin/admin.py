@@ -26,7 +26,7 @@ from liferaft.rpc.runtime.bridge import BackgroundLoop
 from liferaft.rpc.runtime.threads import to_thread
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.backup_file import INCOMPLETE_SUFFIX, PROGRESS_INTERVAL
-from liferaft.system.operating_system import check_plain_file, create_private
+from liferaft.system.files import check_plain_file, create_private
 from liferaft.system.user_paths import user_path
 
 StubT = TypeVar("StubT")

@@ -23,11 +23,11 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from liferaft.system.operating_system import (
+from liferaft.system.clocks import lease_clock
+from liferaft.system.processes import (
     adopt_orphans,
     descendants,
     die_with_parent,
-    lease_clock,
     signal_all,
     wait_readable,
 )

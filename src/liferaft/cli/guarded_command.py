@@ -22,13 +22,9 @@ from liferaft.client.termination import catching_sigterm
 from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.recipes.helpers.grant import Grant
 from liferaft.recipes.helpers.worker import TERMINATED
-from liferaft.system.operating_system import (
-    adopt_orphans,
-    descendants,
-    lease_clock,
-    refuse_on_windows,
-    signal_all,
-)
+from liferaft.system.clocks import lease_clock
+from liferaft.system.operating_system import refuse_on_windows
+from liferaft.system.processes import adopt_orphans, descendants, signal_all
 
 FENCING_VARIABLE: Final = "LIFERAFT_FENCING_TOKEN"
 

@@ -20,7 +20,8 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.reloading import changed_files
 from liferaft.node.child import ChildProcess, take_stdin
 from liferaft.recipes.helpers.worker import TERMINATED
-from liferaft.system.operating_system import exit_with_descendants, kill_process_group, on_signal
+from liferaft.system.processes import exit_with_descendants, kill_process_group
+from liferaft.system.signals import on_signal
 
 RESTART_PAUSE: Final = 0.5
 """Seconds before the next start, so that a process that fails at once does not occupy a core."""

@@ -16,7 +16,8 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from liferaft.client.termination import catching_sigterm
 from liferaft.rpc.context import deadline
-from liferaft.system.operating_system import exit_with_descendants, lease_clock
+from liferaft.system.clocks import lease_clock
+from liferaft.system.processes import exit_with_descendants
 
 ResultT = TypeVar("ResultT")
 

@@ -7,7 +7,8 @@ from contextlib import ExitStack, contextmanager
 from types import FrameType
 from typing import Final
 
-from liferaft.system.operating_system import after_fork, block_during_fork
+from liferaft.system.processes import after_fork
+from liferaft.system.signals import block_during_fork
 
 
 class _Listeners:

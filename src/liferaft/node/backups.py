@@ -31,7 +31,7 @@ from liferaft.errors import ChangeRefused, DiskFull, LiferaftError
 from liferaft.storage.disk import SystemDisk, size_text
 from liferaft.storage.snapshots.backup_file import INCOMPLETE_SUFFIX, CheckSpace, is_complete
 from liferaft.storage.snapshots.file import SYNC_BYTES
-from liferaft.system.operating_system import create_private
+from liferaft.system.files import create_private
 
 RETRY_AFTER: Final = 30.0
 """Seconds after a failed backup, unless the interval is shorter."""

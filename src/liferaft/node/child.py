@@ -26,12 +26,9 @@ from subprocess import PIPE, Popen
 from typing import IO, Any, Final, Self
 
 from liferaft.errors import UsageError
-from liferaft.system.operating_system import (
-    IS_WINDOWS,
-    OWN_PROCESS_GROUP,
-    is_broken_pipe,
-    refuse_on_windows,
-)
+from liferaft.system.operating_system import IS_WINDOWS, refuse_on_windows
+from liferaft.system.output import is_broken_pipe
+from liferaft.system.processes import OWN_PROCESS_GROUP
 
 PAUSE_TIMEOUT = 2.0
 """Seconds to wait until a paused process has stopped."""

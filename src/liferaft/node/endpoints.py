@@ -31,7 +31,7 @@ from liferaft.rpc.transport.address import parse_address
 from liferaft.rpc.transport.descriptors import close_on_fork
 from liferaft.rpc.transport.exposure import Exposure
 from liferaft.rpc.transport.tcp import open_listener
-from liferaft.system.operating_system import open_files_max
+from liferaft.system.resources import open_files_max
 
 ResultT = TypeVar("ResultT")
 

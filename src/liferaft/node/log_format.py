@@ -9,7 +9,7 @@ from typing import Final, TextIO
 from typing_extensions import override
 
 from liferaft.rpc.wire.exceptions import make_printable
-from liferaft.system.operating_system import with_journal_priority
+from liferaft.system.systemd import with_journal_priority
 
 TEXT_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 

@@ -27,7 +27,7 @@ from typing import Final
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.query_guard import CHECK_INTERVAL, QueryGuard
-from liferaft.system.operating_system import dump_stacks_at, set_cpu_timer
+from liferaft.system.signals import dump_stacks_at, set_cpu_timer
 
 STUCK_AFTER: Final = 5.0
 """Seconds without an iteration of the event loop after which the node reports it."""

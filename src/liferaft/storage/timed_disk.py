@@ -8,7 +8,7 @@ from typing_extensions import override
 
 from liferaft.storage.directory import NEW_SUFFIX, segment_numbers
 from liferaft.storage.disk import File, SystemDisk, SystemFile
-from liferaft.system.operating_system import open_file
+from liferaft.system.files import open_file
 
 
 class TimedDisk(SystemDisk):

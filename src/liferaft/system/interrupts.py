@@ -65,7 +65,7 @@ from itertools import pairwise
 from types import FrameType, TracebackType
 from typing import Any, Final, TypeVar
 
-from liferaft.system.operating_system import signal_main_thread
+from liferaft.system.signals import signal_main_thread
 
 ResultT = TypeVar("ResultT")
 _Handler = Callable[[int, FrameType | None], object]

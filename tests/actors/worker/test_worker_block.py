@@ -10,7 +10,7 @@ import pytest
 import liferaft
 from liferaft.actors.worker import worker as worker_module
 from liferaft.actors.worker.exchange import Exchange
-from liferaft.system.operating_system import signal_main_thread
+from liferaft.system.signals import signal_main_thread
 from liferaft.testing import LocalActors, SimulatedCluster
 from tests.actors.harness import Probe, notes, simulated
 from tests.rpc.test_forking import in_a_forked_child

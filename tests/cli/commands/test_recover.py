@@ -10,7 +10,7 @@ from liferaft.cli.commands.recover import _next_steps
 from liferaft.cluster.members.force_new import Survivor
 from liferaft.raft.types import EntryId, HardState
 from liferaft.storage.directory import Identity
-from liferaft.system import operating_system
+from liferaft.system import owners
 
 
 def test_the_names_to_revoke_are_those_of_the_lost_certificates() -> None:
@@ -26,7 +26,7 @@ def test_root_does_not_recover_the_directory_of_another_user(
 ) -> None:
     if os.geteuid() == 0:
         os.chown(tmp_path, 10001, -1)
-    monkeypatch.setattr(operating_system, "is_root", lambda: True)
+    monkeypatch.setattr(owners, "is_root", lambda: True)
 
     assert 2 == main.run(["recover", str(tmp_path), "--cluster", "second", "--yes"])
     assert "sudo -u" in capsys.readouterr().err

@@ -21,7 +21,8 @@ from liferaft.node.log_format import log_to_stderr
 from liferaft.rpc.transport.address import Address, parse_address, parse_addresses
 from liferaft.rpc.transport.descriptors import raise_limit
 from liferaft.rpc.transport.tls import Credentials
-from liferaft.system.operating_system import new_event_loop, on_signal
+from liferaft.system.event_loops import new_event_loop
+from liferaft.system.signals import on_signal
 from liferaft_etcd.access import Revocations, listen, log_failed_handshakes
 from liferaft_etcd.server import Refusals, aserve
 

@@ -16,13 +16,11 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.client.node_settings import NodeSettings
 from liferaft.errors import ConfigurationError
 from liferaft.system.hash_seed import FIXED_SEED, seed_variables
-from liferaft.system.operating_system import (
-    IS_WINDOWS,
-    check_data_user,
-    hold_sigterm,
-    notify_service_manager,
-    replace_process,
-)
+from liferaft.system.operating_system import IS_WINDOWS
+from liferaft.system.owners import check_data_user
+from liferaft.system.processes import replace_process
+from liferaft.system.signals import hold_sigterm
+from liferaft.system.systemd import notify_service_manager
 from liferaft.system.user_modules import search_directory_for
 
 node = App(name="node")

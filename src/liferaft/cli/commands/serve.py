@@ -37,7 +37,8 @@ from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.callee_stub import CalleeStub, WithThreads, running_methods
 from liferaft.rpc.transport.address import NAME_PREFIX
 from liferaft.rpc.transport.descriptors import raise_limit
-from liferaft.system.operating_system import IS_WINDOWS, SIGNAL_WAIT_SLICE, export_command
+from liferaft.system.operating_system import IS_WINDOWS, export_command
+from liferaft.system.signals import SIGNAL_WAIT_SLICE
 from liferaft.system.user_modules import search_directory_for
 
 CANCEL_TIMEOUT: Final = 2.0

@@ -17,7 +17,7 @@ from rich.table import Table
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.system.hash_seed import FIXED_SEED
-from liferaft.system.operating_system import replace_process
+from liferaft.system.processes import replace_process
 from liferaft.system.user_modules import search_directory_for
 from liferaft.testing.sim.isolation import run_isolated
 from liferaft.testing.sim.options import Changes, SimulationOptions, UserOptions, check_options

@@ -23,7 +23,8 @@ from liferaft.replicated.dump import lost_keys
 from liferaft.replicated.snapshot import check_sections
 from liferaft.storage.disk import SystemDisk, size_text
 from liferaft.storage.snapshots.backup_file import Backup, BackupSummary, open_backup
-from liferaft.system.operating_system import check_plain_file, limit_memory
+from liferaft.system.files import check_plain_file
+from liferaft.system.resources import limit_memory
 
 LOST_SHOWN_MAX: Final = 20
 

@@ -22,11 +22,9 @@ from liferaft.raft.types import Configuration
 from liferaft.rpc.transport.address import parse_address
 from liferaft.storage.directory import Identity
 from liferaft.storage.disk import SystemDisk
-from liferaft.storage.snapshots.file import (
-    SnapshotHead,
-)
+from liferaft.storage.snapshots.file import SnapshotHead
 from liferaft.storage.snapshots.restore import Restored, restore_backup
-from liferaft.system.operating_system import check_data_user
+from liferaft.system.owners import check_data_user
 
 RESTORE_WARNING: Final = (
     "Warning: the new cluster has forgotten the writes that it does not contain, so counters"

@@ -45,7 +45,8 @@ from liferaft.rpc.transport.descriptors import raise_limit
 from liferaft.rpc.wire.exceptions import make_printable
 from liferaft.storage.memory import MemoryDisk
 from liferaft.storage.timed_disk import TimedDisk
-from liferaft.system.operating_system import drop_unwritable_output, end_descriptor, wait_readable
+from liferaft.system.output import drop_unwritable_output
+from liferaft.system.processes import end_descriptor, wait_readable
 
 POLL_INTERVAL: Final = 0.1
 """Seconds between checks of whether the application still runs, and between attempts to lock the

@@ -29,7 +29,7 @@ from liferaft.rpc.runtime.stuck_calls import WARN_INTERVAL
 from liferaft.rpc.runtime.threads import Start, call_on_loop, complete
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.schema.members import SETTER_MARK
-from liferaft.system.operating_system import after_fork
+from liferaft.system.processes import after_fork
 
 logger = logging.getLogger("liferaft.rpc")
 

@@ -8,7 +8,8 @@ import os
 from collections.abc import Callable
 from typing import Final
 
-from liferaft.system.operating_system import after_fork, open_files_max, raise_open_files_max
+from liferaft.system.processes import after_fork
+from liferaft.system.resources import open_files_max, raise_open_files_max
 
 RAISED_TO_MAX: Final = 65_536
 """The highest limit that `raise_limit` sets.

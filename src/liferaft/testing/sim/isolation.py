@@ -13,7 +13,8 @@ from multiprocessing.connection import Connection
 from typing import Final
 
 from liferaft.errors import LiferaftError
-from liferaft.system.operating_system import CAN_FORK, without_fork_warning
+from liferaft.system.operating_system import CAN_FORK
+from liferaft.system.processes import without_fork_warning
 from liferaft.testing.sim.environment.fault_log import FaultLog
 from liferaft.testing.sim.options import UserOptions
 from liferaft.testing.sim.report.events import CycleObserver
