@@ -11,7 +11,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.replicated.state.digest import encoded_state
 from liferaft.replicated.state.encoding import state_of
 from liferaft.replicated.state.splitting import join
-from liferaft.rpc.schema.description import TypeDescriber
+from liferaft.rpc.schema.describer import TypeDescriber
 from liferaft.rpc.schema.generation import Classes, interface_class
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.serialization.errors import Mismatch

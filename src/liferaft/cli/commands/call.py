@@ -27,9 +27,9 @@ from liferaft.errors import (
 )
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.context.reads import Reads
-from liferaft.rpc.schema.description import StreamType
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.schema.members import VARIABLE_KINDS
+from liferaft.rpc.schema.stream_types import StreamType
 from liferaft.serialization.values import JsonCodec
 
 

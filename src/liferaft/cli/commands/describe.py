@@ -9,14 +9,8 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.remote import RemoteServer
 from liferaft.errors import NoSuchObject
-from liferaft.rpc.schema.description import (
-    Description,
-    InterfaceDescription,
-    MethodDescription,
-    class_text,
-    method_text,
-    type_text,
-)
+from liferaft.rpc.schema.description import Description, InterfaceDescription, MethodDescription
+from liferaft.rpc.schema.signatures import class_text, method_text, type_text
 
 
 def describe(

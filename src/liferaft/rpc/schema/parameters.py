@@ -4,10 +4,10 @@ import contextlib
 import functools
 import inspect
 from collections.abc import Callable, Iterable, Mapping
+from types import GenericAlias
 from typing import Any, TypeVar
 
 from liferaft.errors import InvalidArgument
-from liferaft.rpc.schema.description import as_sent
 from liferaft.rpc.schema.members import VARIABLE_KINDS, Method, has_own_default, parameters_of
 from liferaft.serialization.generics import signature_of
 
@@ -23,6 +23,21 @@ def declared_parameters(where: str, method: Method) -> list[inspect.Parameter]:
         )
         for each in parameters_of(where, method.function)
     ]
+
+
+def as_sent(parameter: inspect.Parameter) -> inspect.Parameter:
+    """Return `*args` as a parameter that takes a tuple, and `**kwargs` as one for a dictionary."""
+    name = parameter.name
+    item = parameter.annotation
+    if parameter.kind is parameter.VAR_POSITIONAL:
+        kind: Any = parameter.POSITIONAL_OR_KEYWORD
+        return inspect.Parameter(
+            name, kind, default=(), annotation=GenericAlias(tuple, (item, ...))
+        )
+    if parameter.kind is parameter.VAR_KEYWORD:
+        kind = parameter.KEYWORD_ONLY
+        return inspect.Parameter(name, kind, default={}, annotation=GenericAlias(dict, (str, item)))
+    return parameter
 
 
 class Parameters:

@@ -12,14 +12,13 @@ from typing import Final
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from liferaft.rpc.schema.describer import TypeDescriber
 from liferaft.rpc.schema.description import (
     Description,
     FieldsDescription,
     MethodDescription,
     Plain,
-    TypeDescriber,
     is_variable,
-    method_text,
 )
 from liferaft.rpc.schema.interface import (
     Interface,
@@ -29,6 +28,7 @@ from liferaft.rpc.schema.interface import (
     with_references,
 )
 from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
+from liferaft.rpc.schema.signatures import method_text
 
 
 def describe_for(name: str, interface: Interface, roles: frozenset[str] | None) -> Description:
