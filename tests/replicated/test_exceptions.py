@@ -7,7 +7,7 @@ import pytest
 
 from liferaft.errors import CannotApply
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.rpc.schema.interface import raises
+from liferaft.rpc.schema.decorators import raises
 from tests.replicated.commands import ALICE, Log, failure_of
 
 

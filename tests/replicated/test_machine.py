@@ -15,7 +15,7 @@ from liferaft.replicated import sessions as sessions_module
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.object_api import monotonic, now, random, uuid4
 from liferaft.replicated.sessions import REPLIES_MAX, SESSION_IDLE_MAX
-from liferaft.rpc.schema.interface import raises
+from liferaft.rpc.schema.decorators import raises
 from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.rpc.wire.frames import Call

@@ -10,7 +10,8 @@ import pytest
 import liferaft
 from liferaft.actors.classes import interface_of
 from liferaft.replicated.interface import replicated_interface
-from liferaft.rpc.schema.interface import QUERY, Interface
+from liferaft.rpc.schema.decorators import QUERY
+from liferaft.rpc.schema.interface import Interface
 
 Reflect = Callable[[type], Interface]
 pytestmark = pytest.mark.parametrize("reflect", [replicated_interface, interface_of])

@@ -12,7 +12,8 @@ from liferaft.rpc.client.router import Router
 from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.stub import borrowing_stub, core_of
-from liferaft.rpc.schema.interface import Interface, idempotent, oneway, raises
+from liferaft.rpc.schema.decorators import idempotent, oneway, raises
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.server import Limits, Server
 from liferaft.rpc.transport.address import parse_address, parse_addresses

@@ -46,7 +46,8 @@ from liferaft.rpc.protocol.dispatch import Sender, is_allowed
 from liferaft.rpc.protocol.liveness import Timing
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.stub import borrowing_stub
-from liferaft.rpc.schema.interface import Interface, oneway, role
+from liferaft.rpc.schema.decorators import oneway, role
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.transport.address import parse_addresses
 from liferaft.rpc.transport.base import Network
 from liferaft.rpc.transport.tls import PEER_ROLE

@@ -32,7 +32,7 @@ from liferaft.raft.state import Leader
 from liferaft.raft.transfer import TRANSFER_TIMEOUTS, best_target
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
-from liferaft.rpc.schema.interface import role
+from liferaft.rpc.schema.decorators import role
 
 SHUTDOWN_OBJECT: Final = "_shutdown"
 """The name of every node's `ShutdownPeer`."""

@@ -44,7 +44,7 @@ from liferaft.replicated.object_api import (
     has_rules_of,
     query,
 )
-from liferaft.rpc.schema.interface import raises, role
+from liferaft.rpc.schema.decorators import raises, role
 
 Kind = Literal["lock", "read", "semaphore", "member", "barrier"]
 """A "lock" has one holder, or any number of holders of the kind "read". A "semaphore" has up to

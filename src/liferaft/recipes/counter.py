@@ -14,7 +14,7 @@ from liferaft.recipes import table
 from liferaft.recipes.errors import check_name, check_range
 from liferaft.recipes.quota import MIB, Quota, text_bytes
 from liferaft.replicated.object_api import Gauge, changed, depends_on, query
-from liferaft.rpc.schema.interface import raises, role
+from liferaft.rpc.schema.decorators import raises, role
 
 QUOTA_BYTES: Final = 16 * MIB
 _COUNT_BYTES: Final = 150

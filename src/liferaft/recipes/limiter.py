@@ -16,7 +16,7 @@ from msgspec import Struct
 from liferaft.errors import BadInput, LimitReached
 from liferaft.recipes.errors import check_limit, check_name, check_range, check_seconds
 from liferaft.replicated.object_api import after, monotonic
-from liferaft.rpc.schema.interface import raises
+from liferaft.rpc.schema.decorators import raises
 
 WINDOWS_MAX: Final = 100_000
 """The windows that are not empty."""

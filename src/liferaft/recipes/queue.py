@@ -42,7 +42,7 @@ from liferaft.replicated.object_api import (
     random,
     shown_traceback,
 )
-from liferaft.rpc.schema.interface import raises, role
+from liferaft.rpc.schema.decorators import raises, role
 from liferaft.serialization.admission import carries
 
 State = Literal["dead", "delayed", "ready", "running"]

@@ -30,7 +30,7 @@ from liferaft.replicated.object_api import (
     now,
     query,
 )
-from liferaft.rpc.schema.interface import raises
+from liferaft.rpc.schema.decorators import raises
 
 SCHEDULES_MAX: Final = 10_000
 NAMES_PER_PAGE: Final = 100

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Protocol
 
 from liferaft.replicated.object_api import now, query
-from liferaft.rpc.schema.interface import raises
+from liferaft.rpc.schema.decorators import raises
 
 
 @dataclass(frozen=True)

@@ -29,7 +29,7 @@ from liferaft.levels import EXACT_VALUES_LEVEL, LEVEL, STRICT_LEVEL
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.wakeups import Wakeups, named_keys
 from liferaft.rpc.context import replica
-from liferaft.rpc.schema.interface import QUERY
+from liferaft.rpc.schema.decorators import QUERY
 from liferaft.serialization import corrections
 
 if TYPE_CHECKING:

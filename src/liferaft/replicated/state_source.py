@@ -8,7 +8,7 @@ from typing import Final, Protocol
 import msgspec
 
 from liferaft.cluster.admin.interface import ADMIN_ROLE
-from liferaft.rpc.schema.interface import idempotent, role
+from liferaft.rpc.schema.decorators import idempotent, role
 
 STATE_OBJECT: Final = "_state"
 

@@ -12,7 +12,8 @@ from typing import Any, Final
 
 from liferaft.errors import InterfaceError
 from liferaft.rpc.schema import members
-from liferaft.rpc.schema.interface import Methods, MethodSignature, is_marked_as_query
+from liferaft.rpc.schema.decorators import is_marked_as_query
+from liferaft.rpc.schema.interface import Methods, MethodSignature
 from liferaft.rpc.schema.members import LEFT_OUT_REASONS, VARIABLE_KINDS, Method, Refusals
 
 _WHY_ANNOTATED: Final = (

@@ -25,7 +25,8 @@ from liferaft.rpc.protocol.dispatch import EVERYTHING
 from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.object_lock import ObjectLock
-from liferaft.rpc.schema.interface import Interface, raises
+from liferaft.rpc.schema.decorators import raises
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.transport.base import FRAME_BYTES_MAX
 from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.buffers import CallFrame

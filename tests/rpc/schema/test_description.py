@@ -24,6 +24,7 @@ import pytest
 from msgspec import Meta
 
 from liferaft.errors import InterfaceError, ProtocolError
+from liferaft.rpc.schema.decorators import idempotent, oneway, raises
 from liferaft.rpc.schema.description import (
     Description,
     EnumDescription,
@@ -35,7 +36,7 @@ from liferaft.rpc.schema.description import (
     Plain,
 )
 from liferaft.rpc.schema.generation import interface_class
-from liferaft.rpc.schema.interface import Interface, describe, idempotent, oneway, raises
+from liferaft.rpc.schema.interface import Interface, describe
 
 ItemT = TypeVar("ItemT")
 

@@ -14,7 +14,7 @@ from typing import Final, Protocol, TypeAlias
 
 from liferaft.errors import ProtocolError
 from liferaft.rpc.client.download import pipelined
-from liferaft.rpc.schema.interface import idempotent, role
+from liferaft.rpc.schema.decorators import idempotent, role
 from liferaft.storage.blobs.values import ID_BYTES, BlobId, batches, chunks
 
 Locate: TypeAlias = Callable[[list[BlobId]], Awaitable[list[int]]]

@@ -21,7 +21,7 @@ from liferaft.cluster.questions import QUESTION_TIMEOUT
 from liferaft.errors import DataDirectoryError, LiferaftError
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
-from liferaft.rpc.schema.interface import role
+from liferaft.rpc.schema.decorators import role
 from liferaft.storage.directory import LOST_WRITES_FILE, read_record, write_line
 from liferaft.storage.disk import Disk
 
