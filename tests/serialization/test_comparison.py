@@ -17,7 +17,7 @@ import pytest
 
 import liferaft
 from liferaft.serialization import comparison
-from liferaft.serialization.comparison import Column, Likeness, are_alike, has_columns
+from liferaft.serialization.column_comparison import Column, Likeness, are_alike, has_columns
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
