@@ -3,9 +3,9 @@
 Programs read the `kind` and the `facts` of a problem or an event. Its sentences are for people, and
 are made from these by the tables in `problems` and `events`.
 
-`ClusterNode.status` builds a `report.NodeStatus`. Parts that only a real process has, such as
-`recorder` and `links`, add their fields through `ClusterNode.status_hooks`. `admin.health` judges
-a cluster from the statuses of its nodes.
+`ClusterNode.status` builds a `report.NodeStatus`, and `cluster.diagnosis` finds its problems. Parts
+that only a real process has, such as `recorder` and `links`, add their fields through
+`ClusterNode.status_hooks`. `admin.health` judges a cluster from the statuses of its nodes.
 
 - `report`: `NodeStatus` and its parts, and the interface through which clients ask for it
 - `problems`: the kinds of problems, with their sentences and remedies
