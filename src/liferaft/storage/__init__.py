@@ -13,6 +13,7 @@ Modules and packages, from the bottom up:
 - `fork`: runs a write in a forked process, so that the node continues while it saves a snapshot
 - `checksum`: CRC-32
 - `compression`: Zstandard
+- `line_files`: small files of one line and its checksum
 - `directory`: the data directory, with its lock, its identity and its file names
 - `wal/`: the write-ahead log (`WriteAheadLog`); its docstring describes the write path
 - `blobs/`: the large values that snapshots name (`BlobStore`)

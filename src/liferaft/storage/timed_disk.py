@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from typing_extensions import override
 
-from liferaft.storage.directory import NEW_SUFFIX, segment_numbers
-from liferaft.storage.disk import File, SystemDisk, SystemFile
+from liferaft.storage.directory import segment_numbers
+from liferaft.storage.disk import NEW_SUFFIX, File, SystemDisk, SystemFile
 from liferaft.system.files import open_file
 
 

@@ -13,7 +13,7 @@ from liferaft.cluster.members.commit_note import NOTE_INTERVAL, read_committed
 from liferaft.cluster.members.force_new import recover_alone
 from liferaft.cluster.members.lost_writes import ForkedDirectory
 from liferaft.raft.types import EntryId
-from liferaft.storage.directory import overwrite_line
+from liferaft.storage.line_files import overwrite_line
 from liferaft.storage.memory import MemoryDisk
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.harness import NodeCluster

@@ -19,8 +19,9 @@ import msgspec
 from liferaft.errors import AddressError
 from liferaft.raft.types import NodeId
 from liferaft.rpc.transport.address import parse_addresses
-from liferaft.storage.directory import PEERS_FILE, read_line, write_line
+from liferaft.storage.directory import PEERS_FILE
 from liferaft.storage.disk import Disk
+from liferaft.storage.line_files import read_line, write_line
 
 MOVE_BACK_AFTER: Final = 10.0
 """Seconds after which a node may return to an address that it left. An earlier return means that

@@ -17,8 +17,9 @@ import msgspec
 
 from liferaft.cluster.engine.driver import Driver
 from liferaft.raft.types import EntryId
-from liferaft.storage.directory import COMMITTED_FILE, overwrite_line, read_record
+from liferaft.storage.directory import COMMITTED_FILE
 from liferaft.storage.disk import Disk
+from liferaft.storage.line_files import overwrite_line, read_record
 
 NOTE_INTERVAL: Final = 0.5
 """Seconds between two notes of a busy node. A crash forgets the commits of about this time."""

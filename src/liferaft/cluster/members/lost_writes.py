@@ -22,8 +22,9 @@ from liferaft.errors import DataDirectoryError, LiferaftError
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.schema.decorators import role
-from liferaft.storage.directory import LOST_WRITES_FILE, read_record, write_line
+from liferaft.storage.directory import LOST_WRITES_FILE
 from liferaft.storage.disk import Disk
+from liferaft.storage.line_files import read_record, write_line
 
 LOSS_OBJECT: Final = "_losses"
 """The name of every node's `LossListener`."""

@@ -17,8 +17,8 @@ from liferaft.cluster.blobs.transfer import READ_BYTES
 from liferaft.cluster.engine.snapshots import Position
 from liferaft.errors import ConfigurationError
 from liferaft.storage.blobs.values import Manifest, batches
-from liferaft.storage.directory import NEW_SUFFIX, OWN_STATE_PREFIX
-from liferaft.storage.disk import Disk, read_file, sync_directory
+from liferaft.storage.directory import OWN_STATE_PREFIX
+from liferaft.storage.disk import NEW_SUFFIX, Disk, read_file, sync_directory
 from liferaft.storage.snapshots.backup_file import BackupWriter
 from liferaft.storage.snapshots.file import (
     SYNC_BYTES,

@@ -14,8 +14,9 @@ import msgspec
 
 from liferaft.cluster.upgrades.active_code import ActiveCode, HostedCode
 from liferaft.errors import ConfigurationError, DiskFailed
-from liferaft.storage.directory import UNSTORABLE_FILE, read_line, write_line
+from liferaft.storage.directory import UNSTORABLE_FILE
 from liferaft.storage.disk import Disk, sync_directory
+from liferaft.storage.line_files import read_line, write_line
 
 _log: Final = logging.getLogger("liferaft.cluster")
 

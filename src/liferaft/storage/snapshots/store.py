@@ -36,8 +36,9 @@ from liferaft.errors import (
 from liferaft.raft.types import Configuration, EntryId, Snapshot, TermRun
 from liferaft.storage.blobs.store import open_blobs
 from liferaft.storage.blobs.values import NO_BLOBS, Manifest
-from liferaft.storage.directory import NEW_SUFFIX, SNAPSHOTS_DIRECTORY, rejoin_advice
+from liferaft.storage.directory import SNAPSHOTS_DIRECTORY, rejoin_advice
 from liferaft.storage.disk import (
+    NEW_SUFFIX,
     Disk,
     File,
     file_size,

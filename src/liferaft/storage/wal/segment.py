@@ -12,8 +12,8 @@ import msgspec
 from liferaft.errors import DamagedLog
 from liferaft.raft.types import Entry
 from liferaft.storage.checksum import checksum
-from liferaft.storage.directory import NEW_SUFFIX, rejoin_advice, segment_path
-from liferaft.storage.disk import Disk, File, sync, sync_directory
+from liferaft.storage.directory import rejoin_advice, segment_path
+from liferaft.storage.disk import NEW_SUFFIX, Disk, File, sync, sync_directory
 from liferaft.storage.wal.index import Place
 from liferaft.storage.wal.records import (
     RECORD_HEADER_BYTES,
