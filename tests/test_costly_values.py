@@ -16,6 +16,7 @@ from msgspec.msgpack import Ext
 
 import liferaft
 from liferaft.actors import classes
+from liferaft.actors.arguments import decode_arguments, encode_arguments
 from liferaft.actors.mail import MailRequest
 from liferaft.actors.store import ActorStore
 from liferaft.errors import BadInput, InvalidArgument, ProtocolError
@@ -347,12 +348,12 @@ def test_the_leader_refuses_a_forged_job():
 def test_only_the_sender_of_a_mail_refuses_it(value, reason, monkeypatch):
     method = classes.interface_of(Book).methods["note"]
     with pytest.raises(InvalidArgument, match=reason):
-        classes.encode_arguments(method, (value,))
+        encode_arguments(method, (value,))
 
     monkeypatch.setattr(ArgumentsCodec, "check_before_sending", lambda *_: None)
-    stored = classes.encode_arguments(method, (value,))
+    stored = encode_arguments(method, (value,))
 
-    assert classes.decode_arguments(method, stored, "message") == (value,)
+    assert decode_arguments(method, stored, "message") == (value,)
 
 
 def test_only_the_sender_of_a_job_refuses_it():

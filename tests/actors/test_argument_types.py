@@ -15,7 +15,8 @@ import pytest
 
 import liferaft
 from liferaft.actors.argument_types import TYPES_BYTES_MAX, types_of
-from liferaft.actors.classes import ActorClass, decode_arguments, encode_arguments, timer_identity
+from liferaft.actors.arguments import decode_arguments, encode_arguments, timer_identity
+from liferaft.actors.classes import ActorClass
 from liferaft.errors import InvalidArgument
 from liferaft.testing import LocalActors
 from tests.actors.harness import simulated

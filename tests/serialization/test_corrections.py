@@ -11,7 +11,7 @@ import pytest
 from typing_extensions import TypedDict
 
 import liferaft
-from liferaft.actors.classes import encode_arguments, timer_identity
+from liferaft.actors.arguments import encode_arguments, timer_identity
 from liferaft.errors import InvalidArgument
 from liferaft.levels import EXACT_REMOVAL_LEVEL
 from liferaft.replicated.log_time import LogTime

@@ -10,7 +10,8 @@ import pydantic
 import pytest
 
 import liferaft
-from liferaft.actors.classes import ActorClass, encode_arguments
+from liferaft.actors.arguments import encode_arguments
+from liferaft.actors.classes import ActorClass
 
 PAST = dt.datetime(2020, 1, 2, tzinfo=dt.UTC)
 

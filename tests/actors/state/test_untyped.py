@@ -21,13 +21,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import liferaft
-from liferaft.actors.classes import (
-    ActorClass,
-    decode_arguments,
-    encode_arguments,
-    plain_attributes,
-    timer_identity,
-)
+from liferaft.actors.arguments import decode_arguments, encode_arguments, timer_identity
+from liferaft.actors.classes import ActorClass, plain_attributes
 from liferaft.actors.dump import readable
 from liferaft.actors.state.untyped import as_written, needed_annotation
 from liferaft.actors.store.rows import Row

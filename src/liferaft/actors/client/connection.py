@@ -15,7 +15,7 @@ from typing import Any, Final, NoReturn, TypeVar
 import msgspec
 from typing_extensions import override
 
-from liferaft.actors import classes
+from liferaft.actors.arguments import encode_arguments
 from liferaft.actors.client import loops
 from liferaft.actors.client.session import SharedCluster, shared_cluster_of
 from liferaft.actors.context import current_attempt
@@ -203,7 +203,7 @@ class ActorConnection(Connection):
             advice = "Use liferaft.send(stub.method, ...), which is committed with the method"
             refuse_in_actor(f"call the command {self._subject(name)}", advice)
         assert isinstance(request.arguments, tuple)
-        arguments = classes.encode_arguments(method, request.arguments)
+        arguments = encode_arguments(method, request.arguments)
         # Equal watches share one run of their query. Different traces would make them unequal.
         trace = None if is_watch else current_trace()
         mail = MailRequest(

@@ -9,7 +9,7 @@ from typing import Any, Final, ParamSpec
 
 import msgspec
 
-from liferaft.actors import classes
+from liferaft.actors.arguments import encode_arguments
 from liferaft.actors.client.connection import ActorConnection, checked_text, refuse_in_actor
 from liferaft.actors.context import current_attempt
 from liferaft.actors.mail import (
@@ -48,7 +48,7 @@ class _Message:
         signature = connection.interface.methods[method.__name__]
         if signature.is_query:
             raise UsageError(f"{signature.name} is a query, so call it instead. Nothing was sent")
-        arguments = classes.encode_arguments(signature, signature.parameters.flatten(args, kwargs))
+        arguments = encode_arguments(signature, signature.parameters.flatten(args, kwargs))
         self.runner: Final = connection.runner
         self._connection = connection
         self._mail = MailRequest(
