@@ -3,8 +3,8 @@
 Raft messages are one-way calls of the interface `RaftPeer`. `Peers` sends the messages of a node;
 `Mailbox` receives them, and drops those that are not for this node. Raft repeats its messages
 itself, so a lost one is not sent again here. `envelope` has the format. Both ends skip the general
-code for calls (stub, argument checks, worker job), which took about a tenth of a node's CPU time
-when one command was in flight.
+code for calls (stub, argument checks, worker job), which would take about a tenth of a node's CPU
+time when one command is in flight.
 
 Each node has two connections to each other node. One connection carries log entries, and the second
 carries all other messages, so a heartbeat, a vote or a reply never waits behind a large value.

@@ -418,7 +418,7 @@ async def test_keep_fetched_never_removes_the_snapshot_that_it_keeps(
 
 
 async def test_a_snapshot_kept_for_a_reader_needs_no_log(disk: FaultyDisk) -> None:
-    """Found by the MIT lab 4C: the log of half a minute was kept for each reader."""
+    """Otherwise the node would keep the log of half a minute for each reader."""
     store = await open_store(disk)
     await take(store, 1)
     await store.read(1, 1, 0, 10)

@@ -449,7 +449,7 @@ async def test_the_tail_has_a_limited_size_but_at_least_one_entry() -> None:
 
 
 async def test_a_record_with_wrong_entry_lengths_is_damage() -> None:
-    """Found by the fuzzer: such a record, with a valid checksum, raised a `FormatError`."""
+    """Such a record can have a valid checksum, and must not raise a bare `FormatError`."""
     disk = FaultyDisk(Random(1))
     body = encode_hard_state(FIRST) + encode_entries(make_entries(1, 2))
     longer = body.replace((20).to_bytes(4, "little"), (21).to_bytes(4, "little"), 1)

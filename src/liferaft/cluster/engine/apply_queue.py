@@ -140,7 +140,7 @@ class RecursionDepth:
     This equalizes only the depth at which a command starts. The interpreter's optimizations can
     still change how deep the command gets, so a command that comes close to the limit is not safe
     (docs/reference/state.md, "Memory and recursion"). Running commands under `sys.settrace`, to
-    turn the optimizations off, made loops up to four times slower and did not guarantee equal
+    turn the optimizations off, would make loops up to four times slower, and not guarantee equal
     depths either.
     """
 

@@ -32,7 +32,7 @@ _CHECKSUM = struct.Struct("<I")
 _COUNT = struct.Struct("<I")
 _HEAD_BYTES_MAX = 1024 * 1024
 _ZSTD_LEVEL = 1
-"""For small rows, level 3 took three to five times as long, and saved at most 7 % of the bytes."""
+"""For small rows, level 3 takes three to five times as long, and saves at most 7 % of the bytes."""
 _WINDOW_LOG_MAX = 23
 """A stream declares the memory that its reader needs. Ours need less than these 8 MiB."""
 _SLICE_BYTES = 1024 * 1024
