@@ -33,7 +33,7 @@ from liferaft.rpc.wire.codec import (
 from liferaft.testing.sim.environment.loop import run_simulated
 from tests.fuzz.target import Broken, Target, join, pieces
 from tests.fuzz.value_targets import array_without_data
-from tests.rpc.manual_client import RecordedCalls, deliver
+from tests.rpc.manual_client import RecordedConnection, deliver
 from tests.support.frames import encode_frame
 from tools.memory_network import MemoryNetwork
 
@@ -315,39 +315,43 @@ _READER = ClientConnection([HOST], interface=INTERFACE, network=MemoryNetwork(),
 def run_caller(data: bytes) -> None:
     """Each piece is a frame from the server, regardless of the calls that the client made."""
     sessions = Random(1)
-    protocol: RecordedCalls[int] = RecordedCalls(
+    protocol: RecordedConnection[int] = RecordedConnection(
         INTERFACE,
         new_session_id=lambda: sessions.randbytes(wire.SESSION_BYTES),
     )
     now, made, answered = 0.0, 0, set[int]()
-    protocol.connection_opened(now)
+    protocol.opened(now)
     for piece in pieces(data):
         try:
-            protocol.call(INTERFACE.methods["hang"], (), now=now, deadline=now + 9, waiter=made + 1)
+            protocol.calls.call(
+                INTERFACE.methods["hang"], (), now=now, deadline=now + 9, waiter=made + 1
+            )
             made += 1
         except LiferaftError:  # a permanent error, or a server with a frame limit of 0
             protocol.time_passed(now)
         try:
             deliver(protocol, [piece], now)
         except ProtocolError as error:
-            protocol.connection_lost(error)
-            protocol.connection_opened(now)
+            protocol.lost(error)
+            protocol.opened(now)
         now += 0.3
         protocol.time_passed(now)
         if protocol.disconnect is not None:
-            protocol.connection_lost(protocol.disconnect.reason)
-            protocol.connection_opened(now)
+            protocol.lost(protocol.disconnect.reason)
+            protocol.opened(now)
         _check_caller(protocol, made, answered)
 
 
-def _check_caller(protocol: RecordedCalls[int], made: int, answered: set[int]) -> None:
+def _check_caller(protocol: RecordedConnection[int], made: int, answered: set[int]) -> None:
     for pending, _ in protocol.answers:
         if pending.waiter in answered:
             raise Broken(f"call {pending.waiter} is answered twice")
         answered.add(pending.waiter)
     protocol.answers.clear()
-    if len(answered) + len(protocol.session.pending) != made:
-        raise Broken(f"of {made} calls {len(answered)} are answered, {protocol.session.pending}")
+    if len(answered) + len(protocol.calls.session.pending) != made:
+        raise Broken(
+            f"of {made} calls {len(answered)} are answered, {protocol.calls.session.pending}"
+        )
     if len(protocol.outgoing) > 4 * made + 4:
         raise Broken(f"{len(protocol.outgoing)} frames for {made} calls")
     for frame in protocol.outgoing:

@@ -84,7 +84,7 @@ def test_a_session_that_was_idle_for_too_long_is_removed_when_another_opens() ->
 def test_a_full_table_removes_the_session_that_was_idle_for_the_longest_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """But not within a minute after its last call: see `OutgoingCalls`, `_session_expired`."""
+    """But not within a minute after its last call: see `OutgoingConnection._session_expired`."""
     monkeypatch.setattr(sessions_module, "SESSIONS_MAX", 2)
     table = SessionTable()
     table.open(b"a", 0.0)

@@ -12,7 +12,7 @@ commands of the log and by log time, never by a wall clock, so all replicas have
 - A session that was idle for `SESSION_IDLE_MAX` of log time is removed when another one opens. If
   the table is full, the session that was idle for the longest time is removed. The calls of a
   removed session are not executed, and it is never opened again: the client begins a new one
-  (`_session_expired` in `rpc/protocol/outgoing.py`).
+  (`_session_expired` in `rpc/protocol/outgoing_connection.py`).
 - A session is kept for at least `SESSION_KEPT_MIN` after its last call. If the table is full of
   such sessions, no new one can be opened.
 """

@@ -14,7 +14,7 @@ from liferaft.rpc.client.inquiry import ANSWER_WITHIN, find_server, find_success
 from liferaft.rpc.protocol.dispatch import Redirected
 from liferaft.rpc.protocol.handshake import Handshake
 from liferaft.rpc.protocol.liveness import SILENCE_MIN
-from liferaft.rpc.protocol.outgoing import OutgoingCalls
+from liferaft.rpc.protocol.outgoing_connection import OutgoingConnection
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
@@ -82,7 +82,8 @@ async def client(leaky: LeakyNetwork, addresses: str) -> AsyncIterator[tuple[Any
 
 
 async def ask(network: Any, address: Address, *, name: str = "Counter") -> Address | None:
-    calls = OutgoingCalls[None](Handshake(INTERFACE, name), new_session_id=lambda: SESSION)
+    outgoing = OutgoingConnection[None](Handshake(INTERFACE, name), new_session_id=lambda: SESSION)
+    calls = outgoing.calls
     return await find_server(network, address, calls)
 
 
@@ -224,7 +225,10 @@ async def test_many_calls_cause_no_more_inquiries_than_one() -> None:
 
 @pytest.mark.parametrize("has_just_pinged", [False, True])
 async def test_a_server_that_answers_gets_only_one_ping(*, has_just_pinged: bool) -> None:
-    calls = OutgoingCalls[None](Handshake(INTERFACE, "Counter"), new_session_id=lambda: SESSION)
+    outgoing = OutgoingConnection[None](
+        Handshake(INTERFACE, "Counter"), new_session_id=lambda: SESSION
+    )
+    calls = outgoing.calls
     loop, book = asyncio.get_running_loop(), mock.Mock(others=[B])
     sent: list[bytes] = []
     await asyncio.sleep(1)

@@ -66,7 +66,7 @@ def test_an_idle_session_is_evicted_together_with_its_replies() -> None:
 
 
 def test_no_limit_makes_a_server_forget_a_session_within_a_minute_of_its_last_call() -> None:
-    """Clients rely on this minimum: see `OutgoingCalls`, `_session_expired`."""
+    """Clients rely on this minimum: see `OutgoingConnection._session_expired`."""
     sessions = Sessions(MemoryLimits(sessions_max=1, session_idle_max=5.0))
     answer(admitted(sessions, "idle"), 1, b"reply")
     with pytest.raises(Overloaded):

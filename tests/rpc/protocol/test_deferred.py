@@ -45,7 +45,7 @@ def test_a_new_command_waits_behind_the_deferred_ones(client: ManualClient) -> N
 
 
 def test_without_a_reply_only_the_first_commands_follow_the_pause(client: ManualClient) -> None:
-    sent = client.pass_time(client.protocol.deferred.burst_at)
+    sent = client.pass_time(client.protocol.calls.deferred.burst_at)
     numbers = [frame.number for _, frame in sent if isinstance(frame, wire.Call)]
 
     assert list(DEFERRED[:BURST_FIRST]) == [number for number in numbers if number in DEFERRED]

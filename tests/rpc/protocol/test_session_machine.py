@@ -23,8 +23,9 @@ from liferaft.errors import (
     SessionExpired,
     Unreachable,
 )
+from liferaft.rpc.protocol.connection_states import Phase
 from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN, Action, IncomingSession
-from liferaft.rpc.protocol.outgoing import CERTAIN_WITHIN, State
+from liferaft.rpc.protocol.outgoing_connection import CERTAIN_WITHIN
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire import frames as wire
@@ -35,7 +36,7 @@ from liferaft.rpc.wire.codec import (
     encode_expired,
     encode_failure,
 )
-from tests.rpc.manual_client import RecordedCalls, deliver
+from tests.rpc.manual_client import RecordedConnection, deliver
 from tests.rpc.objects import Counter
 from tests.support.profiles import machine_settings
 
@@ -129,7 +130,7 @@ class SessionMachine(RuleBasedStateMachine):
         self.now = 0.0
         self.transport = 0
         self.waiters = itertools.count(1)
-        self.protocol: RecordedCalls[int] = RecordedCalls(
+        self.protocol: RecordedConnection[int] = RecordedConnection(
             INTERFACE,
             new_session_id=lambda: random.randbytes(wire.SESSION_BYTES),
         )
@@ -148,7 +149,7 @@ class SessionMachine(RuleBasedStateMachine):
     def _open(self) -> None:
         self.transport += 1
         self.to_client.clear()
-        self.protocol.connection_opened(self.now)
+        self.protocol.opened(self.now)
         self._take()
 
     def _take(self) -> None:
@@ -166,7 +167,7 @@ class SessionMachine(RuleBasedStateMachine):
         protocol.answers.clear()
         if protocol.disconnect is not None:
             reason = protocol.disconnect.reason
-            protocol.connection_lost(reason)
+            protocol.lost(reason)
             self._open()
 
     def _deliver_to_server(self, position: int) -> None:
@@ -195,15 +196,15 @@ class SessionMachine(RuleBasedStateMachine):
         method, arguments = (VALUE, ()) if is_idempotent else (INCREMENT, (waiter,))
         deadline = None if seconds is None else self.now + seconds
         self.made[waiter] = self.now
-        self.protocol.call(method, arguments, now=self.now, deadline=deadline, waiter=waiter)
+        self.protocol.calls.call(method, arguments, now=self.now, deadline=deadline, waiter=waiter)
         self._take()
 
-    @precondition(lambda self: self.protocol.session.pending)
+    @precondition(lambda self: self.protocol.calls.session.pending)
     @rule(position=st.integers(0, 100))
     def cancel(self, position: int) -> None:
-        pending = list(self.protocol.session.pending.values())
+        pending = list(self.protocol.calls.session.pending.values())
         call = pending[position % len(pending)]
-        self.protocol.cancel(call)
+        self.protocol.calls.cancel(call)
         self.cancelled.add(call.waiter)
         self._take()
 
@@ -211,7 +212,7 @@ class SessionMachine(RuleBasedStateMachine):
     def pass_time(self, seconds: float) -> None:
         """Advance to each deadline, as the driver's timer does."""
         until = self.now + seconds
-        while (due := self.protocol.due) <= until:
+        while (due := self.protocol.calls.due) <= until:
             self.now = max(self.now, due)
             self.protocol.time_passed(self.now)
             self._take()
@@ -296,9 +297,9 @@ class SessionMachine(RuleBasedStateMachine):
     @rule(is_bound_again=st.booleans())
     def lose_connection(self, *, is_bound_again: bool) -> None:
         """The client reconnects. Frames that it had sent may still reach the server."""
-        self.protocol.connection_lost(Unreachable("the connection broke"))
+        self.protocol.lost(Unreachable("the connection broke"))
         self._take()
-        if self.protocol.state is State.DOWN:
+        if self.protocol.status.phase is Phase.DOWN:
             self._open()
         if is_bound_again:
             self.deliver_in_order()
@@ -361,20 +362,20 @@ class SessionMachine(RuleBasedStateMachine):
 
     @invariant()
     def calls_are_pending_or_have_their_outcome(self) -> None:
-        pending = {call.waiter for call in self.protocol.session.pending.values()}
+        pending = {call.waiter for call in self.protocol.calls.session.pending.values()}
         assert set(self.made) == pending | set(self.answers) | self.cancelled
         assert not pending & set(self.answers)
 
     def teardown(self) -> None:
         """Once the network is reliable, every call gets its outcome in bounded time."""
         for _ in range(200):
-            if not self.protocol.session.pending:
+            if not self.protocol.calls.session.pending:
                 break
             self.finish_all()
             self.pass_time(0.5)
         self.no_call_runs_twice()
         self.every_answer_is_the_right_one()
-        assert not self.protocol.session.pending, "a call is stuck"
+        assert not self.protocol.calls.session.pending, "a call is stuck"
 
 
 SessionMachine.TestCase.settings = machine_settings(examples=300, steps=50)

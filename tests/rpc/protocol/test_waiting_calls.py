@@ -40,8 +40,8 @@ def test_the_client_leaves_a_silent_server(client: ManualClient) -> None:
 
 def test_a_waiting_query_outlasts_its_session(client: ManualClient) -> None:
     client.now = 7200.0
-    client.protocol.connection_lost(ConnectionLost("reset"))
-    client.protocol.connection_opened(client.now)
+    client.protocol.lost(ConnectionLost("reset"))
+    client.protocol.opened(client.now)
     client.give(wire.Welcome(1, ONE, 1000), wire.Unbound("", wire.EXPIRED, "idle"))
 
     assert 1 == len(numbers_of(client.bind(is_durable=True)))
@@ -49,7 +49,7 @@ def test_a_waiting_query_outlasts_its_session(client: ManualClient) -> None:
 
 
 def test_a_query_that_waits_after_its_cancellation_is_cancelled_again(client: ManualClient) -> None:
-    client.protocol.cancel(client.call())
+    client.protocol.calls.cancel(client.call())
     client.sent()
     client.give(wire.Working(1, is_waiting=True), wire.Working(2, is_waiting=True))
 
@@ -61,7 +61,7 @@ def test_the_deadlines_of_answered_queries_do_not_accumulate(client: ManualClien
         number = client.call(deadline=3600.0).number
         client.give(wire.Working(number, is_waiting=True), wire.Reply(number, wire.NOTHING))
 
-    assert 4 >= len(client.protocol.waiting._deadlines)
+    assert 4 >= len(client.protocol.calls.waiting._deadlines)
 
 
 def test_only_a_replicated_object_can_declare_a_call_safe_to_repeat() -> None:
@@ -78,7 +78,7 @@ def test_waiting_queries_return_a_few_at_a_time_and_after_the_commands() -> None
     client.bind(is_durable=True)
     for _ in range(1000):
         client.give(wire.Working(client.call(VALUE).number, is_waiting=True))
-    client.protocol.connection_lost(ConnectionLost("reset"))
+    client.protocol.lost(ConnectionLost("reset"))
     client.call(INCREMENT)
     client.sent()
 
@@ -99,7 +99,7 @@ def test_a_query_that_has_not_returned_yet_ends_at_its_deadline() -> None:
     client.bind(is_durable=True)
     for deadline in [None] * 300 + [0.2]:
         client.give(wire.Working(client.call(VALUE, deadline).number, is_waiting=True))
-    client.protocol.connection_lost(ConnectionLost("reset"))
+    client.protocol.lost(ConnectionLost("reset"))
     client.bind(is_durable=True)
 
     assert [] == numbers_of([frame for _, frame in client.pass_time(0.3)]), "none is resent early"

@@ -102,7 +102,7 @@ async def test_a_queued_call_fails_unsent_after_half_of_its_time(
 ) -> None:
     burst = await six_calls(monkeypatch)
     if error is Unreachable:
-        burst.client.protocol.connection_lost(Unreachable("gone"))
+        burst.client.protocol.lost(Unreachable("gone"))
     await asyncio.sleep(0.1)
 
     assert [0, 1] == await burst.sent()
@@ -125,7 +125,7 @@ async def test_a_handshake_with_a_plain_server_empties_the_queue(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     burst = await six_calls(monkeypatch)
-    burst.client.protocol.connection_lost(Unreachable("gone"))
+    burst.client.protocol.lost(Unreachable("gone"))
     burst.client.bind(is_durable=False)
     burst._flush()
 
@@ -195,7 +195,7 @@ async def test_the_error_of_a_queued_call_says_that_it_was_not_executed(
 ) -> None:
     burst = await six_calls(monkeypatch)
     if error is Unreachable:
-        burst.client.protocol.connection_lost(ConnectionLost("gone"))
+        burst.client.protocol.lost(ConnectionLost("gone"))
     with pytest.raises(error) as raised:
         await burst.tasks[2]
     await burst.end()

@@ -13,7 +13,7 @@ from liferaft.rpc.schema.compatibility import Adapters, encoded_description
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.wire.frames import Bound, Welcome
-from tests.rpc.manual_client import ONE, ManualClient, RecordedCalls
+from tests.rpc.manual_client import ONE, ManualClient, RecordedConnection
 from tests.rpc.modules import module_of
 from tests.rpc.objects import connection_of
 from tools.memory_network import MemoryNetwork
@@ -411,12 +411,12 @@ def test_a_stored_reply_is_not_read_if_the_positions_in_it_may_have_changed() ->
         with_type(f"class Item(NamedTuple):\n {f}") for f in ("a: int; b: int", "b: int; a: int")
     )
     interface, client = Interface.of(old.Shop), ManualClient()
-    client.protocol = RecordedCalls(interface, lambda: ONE)
+    client.protocol = RecordedConnection(interface, lambda: ONE)
     client.bind(is_durable=True)
     client.call(interface.methods["get"])
-    client.protocol.connection_lost(liferaft.ConnectionLost("the leader has changed"))
+    client.protocol.lost(liferaft.ConnectionLost("the leader has changed"))
 
-    client.protocol.connection_opened(0.0)
+    client.protocol.opened(0.0)
     description = encoded_description(Interface.of(new.Shop))
     client.give(Welcome(1, ONE, 1000), Bound("", "Shop", is_durable=True, description=description))
 

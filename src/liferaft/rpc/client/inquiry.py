@@ -36,7 +36,7 @@ def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
 
     The connection checks this on each of its timeouts, for example when a call must be resent.
     """
-    if not calls.handshake.is_durable or not calls.state.is_bound:
+    if not calls.handshake.is_durable or not calls.status.phase.is_bound:
         return False
     if not calls.session.pending:
         return calls.is_waiting_unconfirmed and now >= calls.waiting.listed_at + SILENCE_MIN

@@ -29,8 +29,8 @@ from liferaft.rpc.client.avoidance import Avoidance
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.client.thread_calls import ThreadCall
 from liferaft.rpc.context import deadline as ambient
+from liferaft.rpc.protocol.call_states import Reassignable, unsent_error
 from liferaft.rpc.protocol.effects import Outcome
-from liferaft.rpc.protocol.outgoing import Reassignable, unsent_error
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.bridge import LoopRunner
 from liferaft.rpc.runtime.connection import CallRequest, Connection

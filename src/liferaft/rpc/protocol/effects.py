@@ -1,4 +1,4 @@
-"""The effects that `outgoing.OutgoingCalls` returns. Its driver carries them out in their order."""
+"""The effects of `OutgoingCalls` and `OutgoingConnection`. A driver carries them out in order."""
 
 from typing import Any
 

@@ -13,7 +13,7 @@ from typing_extensions import override
 from liferaft.errors import ConnectionLost, NoSuchObject, OutcomeUnknown
 from liferaft.rpc.protocol.handshake import Handshake
 from liferaft.rpc.protocol.liveness import Timing
-from liferaft.rpc.protocol.outgoing import OutgoingCalls
+from liferaft.rpc.protocol.outgoing_connection import OutgoingConnection
 from liferaft.rpc.runtime.driver import CallDriver, Waiter
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.references import RELEASES, ReferenceTable, Target
@@ -162,15 +162,15 @@ class CallbackConnection(CallDriver):
         """Create the connection. Calls without an ambient deadline end after `timeout` seconds."""
         handshake = Handshake(interface, "")
         handshake.is_durable = False  # callbacks need no handshake
-        calls: OutgoingCalls[Waiter] = OutgoingCalls(
+        outgoing: OutgoingConnection[Waiter] = OutgoingConnection(
             handshake,
             new_session_id=lambda: CALLBACK_SESSION,
             timing=Timing(NEVER, NEVER, NEVER, NEVER),
             calls_back=True,
         )
-        calls.session.skip_to(first_number)
+        outgoing.calls.session.skip_to(first_number)
         super().__init__(
-            calls,
+            outgoing,
             interface=interface,
             timeout=timeout,
             interceptors=interceptors,
@@ -191,13 +191,13 @@ class CallbackConnection(CallDriver):
     def attach(self, send: Callable[[CallFrame], None]) -> None:
         """Send callbacks through `send`, the client's new connection, and resend pending ones."""
         self._send = send
-        self._calls.attached(self._loop.time())
+        self._outgoing.attached(self._loop.time())
         self._flush()
 
     def frame_received(self, frame: wire.Frame) -> None:
         """Process a frame of the client; raises `ProtocolError` for an invalid one."""
         now = self._calls.liveness.received_at = self._loop.time()
-        self._calls.receive_answer(frame, now)
+        self._outgoing.receive_answer(frame, now)
         self._flush()
 
     def close(self, reason: str = "the client is gone") -> None:
