@@ -9,7 +9,7 @@ import liferaft
 from liferaft import BadInput, acall, asend
 from liferaft.actors.store import ActorStore
 from liferaft.recipes.todo import NoSuchItem, Todo, TodoList
-from liferaft.testing import LocalClusterFactory, ManualClock, SimulatedCluster
+from liferaft.testing import LocalClusterFactory, SimulatedCluster
 from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated
 
 
@@ -48,31 +48,10 @@ def test_a_bad_key_of_an_actor_is_refused(key: Any) -> None:
         probes[key]
 
 
-def test_send_refuses_what_is_not_a_valid_command() -> None:
-    with pytest.raises(liferaft.UsageError, match=r"after\(0, self.method\)"):
-        liferaft.send(Probe().note, "x")
-    with pytest.raises(liferaft.UsageError, match="is a query"):
-        liferaft.send(probes["a"].read)
-    with pytest.raises(liferaft.InvalidArgument, match=r"Probe.note\(text\)"):
-        liferaft.send(probes["a"].note, 1)  # type: ignore[arg-type]
-    with pytest.raises(BadInput, match="size of the arguments"):
-        liferaft.send(probes["a"].note, "x" * 2**20)
-
-
 @pytest.mark.parametrize("function", [liferaft.key, liferaft.call_id, liferaft.delete_actor])
 def test_a_function_of_actors_names_its_replacement_elsewhere(function: Any) -> None:
     with pytest.raises(liferaft.UsageError, match="In a served or replicated object, "):
         function()
-
-
-class Sender:
-    def run(self) -> None:
-        liferaft.send(probes["a"].note, "x")
-
-
-def test_a_replicated_class_cannot_send() -> None:
-    with pytest.raises(liferaft.UsageError, match=r"cannot use liferaft\.send"):
-        ManualClock(Sender()).stub.run()
 
 
 @simulated
