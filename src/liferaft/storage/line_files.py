@@ -1,7 +1,7 @@
 """Small files of two lines: one line of text that people can read, and one with its checksum.
 
-A node's `identity` is such a file, and so are the notes that it keeps beside its log. `directory`
-has their names.
+A node's `identity` is such a file, and so are the notes in its data directory. `directory` has
+their names.
 """
 
 import logging
