@@ -33,8 +33,9 @@ from liferaft.rpc.protocol.call_states import Reassignable, unsent_error
 from liferaft.rpc.protocol.effects import Outcome
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.bridge import LoopRunner
+from liferaft.rpc.runtime.client_streams import StreamedCall
 from liferaft.rpc.runtime.connection import CallRequest, Connection
-from liferaft.rpc.runtime.streams import Follow, StartedStream, StreamedCall, Tasks, start_deferred
+from liferaft.rpc.runtime.deferred_streams import Follow, StartedStream, Tasks, start_deferred
 from liferaft.rpc.runtime.stub import IN_USE_INTERVAL, core_of, is_stub
 from liferaft.rpc.transport.address import Address
 from liferaft.rpc.wire import frames as wire

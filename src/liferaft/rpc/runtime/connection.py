@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from liferaft.rpc.runtime.bridge import LoopRunner
-from liferaft.rpc.runtime.streams import StartedStream
+from liferaft.rpc.runtime.deferred_streams import StartedStream
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 
 

@@ -17,7 +17,7 @@ from typing_extensions import override
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.runtime.bridge import Raised
 from liferaft.rpc.runtime.connection import CallRequest, Connection
-from liferaft.rpc.runtime.streams import (
+from liferaft.rpc.runtime.deferred_streams import (
     DeferredStream,
     Follow,
     Tasks,

@@ -11,9 +11,9 @@ from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.bridge import LoopRunner
 from liferaft.rpc.runtime.connection import CallRequest, Connection
+from liferaft.rpc.runtime.deferred_streams import StartedStream
 from liferaft.rpc.runtime.interception import InterceptedConnection, Interceptor
 from liferaft.rpc.runtime.references import RELEASE, RELEASE_OBJECT, ReferenceTable
-from liferaft.rpc.runtime.streams import StartedStream
 from liferaft.rpc.runtime.stub import StubCore, new_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
