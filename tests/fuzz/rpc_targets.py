@@ -19,7 +19,8 @@ from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.decorators import oneway, raises
 from liferaft.rpc.schema.interface import Interface
-from liferaft.rpc.server.server import Limits, Server
+from liferaft.rpc.server.limits import Limits
+from liferaft.rpc.server.server import Server
 from liferaft.rpc.transport.address import parse_address
 from liferaft.rpc.transport.frames import FrameSplitter, joined
 from liferaft.rpc.wire import frames as wire

@@ -15,7 +15,8 @@ from liferaft.rpc.runtime.stub import borrowing_stub, core_of
 from liferaft.rpc.schema.decorators import idempotent, oneway, raises
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
-from liferaft.rpc.server.server import Limits, Server
+from liferaft.rpc.server.limits import Limits
+from liferaft.rpc.server.server import Server
 from liferaft.rpc.transport.address import parse_address, parse_addresses
 from liferaft.rpc.transport.base import Network
 

@@ -10,7 +10,7 @@ import pytest
 import liferaft
 from liferaft.errors import DeadlineExceeded
 from liferaft.rpc.protocol.retransmission import BYTES_PER_SECOND_MIN
-from liferaft.rpc.server.server import Limits
+from liferaft.rpc.server.limits import Limits
 from liferaft.rpc.transport.base import Network
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from tools.memory_network import MemoryNetwork

@@ -30,7 +30,7 @@ from liferaft.rpc.client.lines import OPEN_AFTER, Lines
 from liferaft.rpc.client.thread_calls import ThreadCall
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.lines import ServedLine
-from liferaft.rpc.server.server import ServedConnection
+from liferaft.rpc.server.served_connection import ServedConnection
 from liferaft.rpc.transport.line_socket import LineSocket
 from liferaft.rpc.transport.stream import StreamTransport
 from liferaft.rpc.wire import frames as wire
