@@ -138,5 +138,5 @@ def test_every_kind_of_fault_is_injected_and_nearly_every_mark_is_hit() -> None:
 
 @pytest.mark.slow
 def test_only_segments_whose_end_the_next_segment_confirms_are_damaged() -> None:
-    """On a full disk the next segment may be empty; this seed once took it for a complete one."""
+    """On a full disk the next segment may be empty, and must not count as a complete one."""
     simulate(9319, OwnOptions(nodes=5))

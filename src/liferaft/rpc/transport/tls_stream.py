@@ -33,7 +33,7 @@ HANDSHAKES_MIN: Final = 8
 
 STEPS_AT_ONCE_MAX: Final = 8
 """Messages of handshakes that a listener processes in one iteration of the event loop. A thousand
-at once blocked a node for four seconds, which is enough for an election."""
+at once would block a node for four seconds, which is enough for an election."""
 
 
 class TlsStream(asyncio.Protocol, asyncio.Transport):
