@@ -80,3 +80,19 @@ def test_the_gateway_waits_until_its_server_starts_or_a_signal_arrives(stop, sta
                 assert status == gateway.wait(60)
         finally:
             gateway.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_a_waiting_gateway_takes_no_request_that_it_would_execute_later(tmp_path):
+    address, listen = free_addresses(2)
+    host, port = listen.split(":")
+    options = [f"--listen={listen}", "--timeout=0.2"]
+    command = [sys.executable, "-m", "liferaft", "http", address, *options]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, cwd=tmp_path) as gateway:
+        try:
+            assert gateway.stderr.readline().startswith("The gateway waits for its server: ")
+            with pytest.raises(ConnectionRefusedError):
+                socket.create_connection((host, int(port))).close()
+        finally:
+            gateway.kill()

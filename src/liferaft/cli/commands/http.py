@@ -17,6 +17,7 @@ from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.transport.address import parse_address
 from liferaft.rpc.transport.descriptors import raise_limit
 from liferaft.rpc.transport.exposure import Exposure
+from liferaft.rpc.transport.tcp import open_listener
 
 ResultT = TypeVar("ResultT")
 
@@ -34,7 +35,7 @@ def http(
 ) -> int:
     """Serve the objects of a server over HTTP and JSON, with an OpenAPI document at /openapi.json.
 
-    The gateway waits for the server, and answers with the status 503 during a later outage.
+    The gateway listens once the server is up, and answers with the status 503 during an outage.
 
     Parameters
     ----------
@@ -65,23 +66,29 @@ def http(
     )
     raise_limit()
     title = f"liferaft at {connection.address}"
-    hosts = [parse_address(listen).host, *allow_host]
-    gateway = Gateway(title=title, allow_host=hosts, allow_origin=allow_origin)
-    # Listen first, so that a wrong address is reported without a wait for the server.
-    front = HttpServer(gateway, exposure, listen, takes_signals=True, log_level="info")
-    with closing(front):
-        if not (at := front.address).is_loopback:
-            print(
-                f"Warning: each process that reaches {at} can call {connection.address} with the"
-                " token and the certificate of this gateway, and the traffic is not encrypted.",
-                file=sys.stderr,
-            )
-        asyncio.run(_serve(RemoteServer(connection), actors, gateway, front))
+    at = parse_address(listen)
+    gateway = Gateway(title=title, allow_host=[at.host, *allow_host], allow_origin=allow_origin)
+    # Report a wrong address without a wait for the server. The listener cannot stay open meanwhile:
+    # the system would queue requests, which would be executed after their clients have given up.
+    open_listener(at, exposure).close()
+    if not at.is_loopback:
+        print(
+            f"Warning: each process that reaches {at} can call {connection.address} with the"
+            " token and the certificate of this gateway, and the traffic is not encrypted.",
+            file=sys.stderr,
+        )
+    open_front = partial(
+        HttpServer, gateway, exposure, listen, takes_signals=True, log_level="info"
+    )
+    asyncio.run(_serve(RemoteServer(connection), actors, gateway, open_front))
     return ExitStatus.OK
 
 
 async def _serve(
-    server: RemoteServer, actors: tuple[str, ...], gateway: Gateway, front: HttpServer
+    server: RemoteServer,
+    actors: tuple[str, ...],
+    gateway: Gateway,
+    open_front: Callable[[], HttpServer],
 ) -> None:
     async with server:
         names = await _when_up(server.names)
@@ -95,8 +102,9 @@ async def _serve(
                 continue
             remote = await _when_up(partial(server.object, name))
             gateway.host(remote.stub, remote.interface.cls, name=name)
-        print(f"The gateway is at http://{front.address}", flush=True)
-        await front.answer()
+        with closing(open_front()) as front:
+            print(f"The gateway is at http://{front.address}", flush=True)
+            await front.answer()
 
 
 async def _when_up(ask: Callable[[], Awaitable[ResultT]]) -> ResultT:
