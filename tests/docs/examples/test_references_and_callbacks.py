@@ -19,7 +19,7 @@ class News:
     def publish(self, text: str) -> None:
         for name, callback in list(self._subscribers.items()):
             if liferaft.cancelled():
-                return  # out of time, which is not the remaining subscribers' fault
+                return  # out of time; don't drop the remaining subscribers
             try:
                 with liferaft.deadline(1):
                     callback(text)  # runs in the subscriber's process
