@@ -1,7 +1,8 @@
 """The classes that a node hosts as the recipes.
 
-Nodes identify a recipe by its name and its `liferaft_version`, not by its source. Raise the version
-with each change of its state, or of the effect or the result of a command.
+Nodes identify a recipe by its name and its `liferaft_version`, not by its source. Do not raise the
+version, because a node would then refuse the log of an earlier release. Switch new behaviour by a
+level instead (`liferaft.levels`).
 """
 
 from typing import Final
