@@ -15,9 +15,7 @@ from msgspec import Raw
 from liferaft.actors.argument_types import changed_types, types_of
 from liferaft.actors.mail import MailKind
 from liferaft.actors.state.untyped import UNTYPED_VALUE, as_written, needed_annotation
-from liferaft.errors import (
-    InvalidArgument,
-)
+from liferaft.errors import InvalidArgument
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire.codec import encode
 from liferaft.serialization.corrections import Correction, without

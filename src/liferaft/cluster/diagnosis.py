@@ -10,14 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from liferaft.cluster.blobs.keeper import BlobKeeper
-from liferaft.cluster.divergence import (
-    MISSED_ROUNDS,
-    Comparison,
-)
+from liferaft.cluster.divergence import MISSED_ROUNDS, Comparison
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.members.lost_writes import (
-    LostWrites,
-)
+from liferaft.cluster.members.lost_writes import LostWrites
 from liferaft.cluster.status.events import EventLog
 from liferaft.cluster.status.problems import ProblemKind, failed_snapshot
 from liferaft.cluster.status.report import NodeStatus, Problem
@@ -87,9 +82,9 @@ class Diagnosis:
         if difference := self._comparison.recent_difference:
             yield ProblemKind.REPLICAS_DIFFER.of(difference=difference)
         # An invalid state may have no digest, and has its own remedy.
-        is_invalid = self._event_log.is_state_unstorable or self._event_log.mismatch is not None
-        for member in [] if is_invalid else self._comparison.uncompared:
-            yield ProblemKind.NOT_COMPARED.of(member, rounds=MISSED_ROUNDS)
+        if not self._event_log.is_state_unstorable and self._event_log.mismatch is None:
+            for member in self._comparison.uncompared:
+                yield ProblemKind.NOT_COMPARED.of(member, rounds=MISSED_ROUNDS)
         if files := [str(Path(each).absolute()) for each in self._own_states.paths]:
             yield ProblemKind.STATE_SET_ASIDE.of(own, files=files, file=files[0])
 
@@ -100,7 +95,8 @@ class Diagnosis:
             return
         # The others may have deleted a value that only an outdated state names.
         is_outdated = self._driver.core.state.fetching is not None or self._driver.halt is not None
-        if lost := 0 if is_outdated else len(self._blobs.memory.missing.lost):
+        lost = 0 if is_outdated else len(self._blobs.memory.missing.lost)
+        if lost:
             yield ProblemKind.VALUES_LOST.of(own, count=lost)
         if count := status.missing_values - lost:
             yield ProblemKind.VALUES_MISSING.of(own, count=count)

@@ -13,10 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from liferaft.cluster.upgrades.active_code import ActiveCode, ids_of
-from liferaft.errors import (
-    CannotApply,
-    ConfigurationError,
-)
+from liferaft.errors import CannotApply, ConfigurationError
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.object_api import CommandContext, running_in
 from liferaft.replicated.snapshot import Contents

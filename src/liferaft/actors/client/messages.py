@@ -12,15 +12,9 @@ import msgspec
 from liferaft.actors.arguments import encode_arguments
 from liferaft.actors.client.connection import ActorConnection, checked_text, refuse_in_actor
 from liferaft.actors.context import current_attempt
-from liferaft.actors.mail import (
-    MailRequest,
-    Stored,
-    check_request,
-)
+from liferaft.actors.mail import MailRequest, Stored, check_request
 from liferaft.actors.tracing import current_trace
-from liferaft.errors import (
-    UsageError,
-)
+from liferaft.errors import UsageError
 from liferaft.rpc.context import replica
 from liferaft.rpc.runtime.stub import core_of, is_stub
 

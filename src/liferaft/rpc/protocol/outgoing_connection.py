@@ -14,12 +14,7 @@ import math
 from collections.abc import Callable
 from typing import Final, Generic
 
-from liferaft.errors import (
-    LiferaftError,
-    NoSuchObject,
-    Unauthenticated,
-    Unreachable,
-)
+from liferaft.errors import LiferaftError, NoSuchObject, Unauthenticated, Unreachable
 from liferaft.rpc.protocol.call_states import Incident, SessionGone
 from liferaft.rpc.protocol.connection_states import (
     ConnectionStatus,
@@ -28,12 +23,7 @@ from liferaft.rpc.protocol.connection_states import (
     Prospect,
     SessionState,
 )
-from liferaft.rpc.protocol.effects import (
-    Connected,
-    Disconnect,
-    MembersChanged,
-    ServerLeaving,
-)
+from liferaft.rpc.protocol.effects import Connected, Disconnect, MembersChanged, ServerLeaving
 from liferaft.rpc.protocol.handshake import (
     Handshake,
     check_version,

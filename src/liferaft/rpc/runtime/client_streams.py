@@ -12,10 +12,7 @@ from typing import Any, Self
 
 import msgspec
 
-from liferaft.errors import (
-    ProtocolError,
-    StubClosed,
-)
+from liferaft.errors import ProtocolError, StubClosed
 from liferaft.rpc.protocol.effects import Outcome
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.protocol.stream_delivery import RESULT, CallStreams
@@ -28,9 +25,7 @@ from liferaft.rpc.runtime.streams import (
     StreamReader,
     send_all,
 )
-from liferaft.rpc.runtime.threads import (
-    ThreadIterator,
-)
+from liferaft.rpc.runtime.threads import ThreadIterator
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.system.interrupts import is_interrupt

@@ -11,11 +11,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Protocol
 
-from liferaft.errors import (
-    ConfigurationError,
-    StubClosed,
-    UsageError,
-)
+from liferaft.errors import ConfigurationError, StubClosed, UsageError
 from liferaft.rpc.runtime.bridge import check_running_loop
 from liferaft.system.interrupts import raise_if_interrupt
 

@@ -12,10 +12,7 @@ from typing import Any
 
 import msgspec
 
-from liferaft.errors import (
-    ConnectionLost,
-    InvalidArgument,
-)
+from liferaft.errors import ConnectionLost, InvalidArgument
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.protocol.stream_delivery import CHUNK_BYTES, RESULT, CallStreams, Sender
 from liferaft.rpc.runtime.bridge import LoopRunner
@@ -28,12 +25,7 @@ from liferaft.rpc.runtime.streams import (
     Waiting,
     send_all,
 )
-from liferaft.rpc.runtime.threads import (
-    CallThread,
-    OwnedIterator,
-    ThreadIterator,
-    open_stream,
-)
+from liferaft.rpc.runtime.threads import CallThread, OwnedIterator, ThreadIterator, open_stream
 from liferaft.rpc.runtime.workers import CALL, Job, Workers
 from liferaft.rpc.schema.interface import ItemCodec, MethodSignature
 from liferaft.rpc.wire.frames import Chunk, Credit

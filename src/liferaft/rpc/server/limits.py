@@ -2,14 +2,9 @@
 
 import msgspec
 
-from liferaft.errors import (
-    ConfigurationError,
-)
+from liferaft.errors import ConfigurationError
 from liferaft.rpc.context.deadline import checked_seconds
-from liferaft.rpc.transport.base import (
-    FRAME_BYTES_CEILING,
-    FRAME_BYTES_MAX,
-)
+from liferaft.rpc.transport.base import FRAME_BYTES_CEILING, FRAME_BYTES_MAX
 
 
 class Limits(msgspec.Struct, frozen=True):

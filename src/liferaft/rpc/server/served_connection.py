@@ -20,15 +20,9 @@ from liferaft.errors import (
     Unauthenticated,
 )
 from liferaft.rpc.protocol.core import RpcProtocol, Side
-from liferaft.rpc.protocol.dispatch import (
-    Dispatcher,
-    Redirected,
-)
+from liferaft.rpc.protocol.dispatch import Dispatcher, Redirected
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
-from liferaft.rpc.server.access import (
-    AccessControl,
-    token_digest,
-)
+from liferaft.rpc.server.access import AccessControl, token_digest
 from liferaft.rpc.server.connections import ConnectionTable
 from liferaft.rpc.server.limits import Limits
 from liferaft.rpc.server.line_threads import give_to_thread
@@ -44,9 +38,7 @@ from liferaft.rpc.server.objects import ObjectTable, description_for, table_meth
 from liferaft.rpc.server.sessions import SessionTable
 from liferaft.rpc.server.withheld import WithheldLog
 from liferaft.rpc.transport.address import Address
-from liferaft.rpc.transport.base import (
-    Transport,
-)
+from liferaft.rpc.transport.base import Transport
 from liferaft.rpc.transport.stream import StreamTransport
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame

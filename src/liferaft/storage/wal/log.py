@@ -35,9 +35,7 @@ from liferaft.raft.types import Entry, EntryId, HardState
 from liferaft.storage.disk import NO_DESCRIPTOR, Disk, ResultT, is_full, size_text
 from liferaft.storage.wal.index import EMPTY, Terms
 from liferaft.storage.wal.recovery import Recovered, Recovery, hard_state_follows, recover
-from liferaft.storage.wal.segment import (
-    read_places,
-)
+from liferaft.storage.wal.segment import read_places
 from liferaft.storage.wal.stored_log import Batch, StoredLog
 
 SEGMENT_BYTES = 64 * 1024 * 1024

@@ -15,12 +15,7 @@ from msgspec.structs import replace
 
 from liferaft.raft.config import work_seconds
 from liferaft.raft.core import RaftCore
-from liferaft.raft.effects import (
-    Effect,
-    Persist,
-    ReadReady,
-    RestoreSnapshot,
-)
+from liferaft.raft.effects import Effect, Persist, ReadReady, RestoreSnapshot
 from liferaft.raft.events import (
     ApplyingHalted,
     Event,
