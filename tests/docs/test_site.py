@@ -127,16 +127,18 @@ def search_no_page_for_maintainers(address: str) -> None:
 
 def copy_only_the_commands_of_a_console_block(address: str) -> None:
     with open_page(permissions=["clipboard-read", "clipboard-write"]) as page:
-        page.goto(f"{address}guides/operations/recovery-and-repair.html")
-        block = page.locator(".highlight", has_text="items --timeout 60").first
+        page.goto(f"{address}guides/operations/disk-space.html")
+        block = page.locator(".highlight", has_text="restore chat.backup").first
         block.get_by_title("Copy to clipboard").click()
         copied = page.evaluate("navigator.clipboard.readText()")
-        expect(block).to_contain_text('"text":"milk"', use_inner_text=True)
+        expect(block).to_contain_text("is now the data directory", use_inner_text=True)
 
     assert copied.splitlines() == [
-        "liferaft node --id n1 --peers $PEERS --data data/n1 --object todo:TodoList \\",
-        "    --cluster todo-2 2>n1.log &",
-        "liferaft call 127.0.0.1:7401 items --timeout 60",
+        "liferaft snapshot restore chat.backup --cluster scratch --id s1 \\",
+        "    --peers s1=127.0.0.1:7409 --data scratch",
+        "liferaft node --cluster scratch --id s1 \\",
+        "    --peers s1=127.0.0.1:7409 --data scratch --recipes 2>scratch.log &",
+        "liferaft worker reader:Room --address 127.0.0.1:7409 2>&1 &",
     ]
 
 
