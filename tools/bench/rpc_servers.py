@@ -19,9 +19,9 @@ from multiprocessing.managers import BaseManager
 from typing import Any, Final
 
 import msgspec
+from uvloop import new_event_loop
 
 from liferaft.rpc.transport.tls import Tls
-from liferaft.system.event_loops import new_event_loop
 from tools.bench.rpc_service import HOST, Counter, Order, OrderBook, Orders, Receipt, Sink
 from tools.bench.shapes import Catalog, Product, ProductModel, SqlRow
 

@@ -13,9 +13,9 @@ from contextlib import asynccontextmanager
 from typing import Any, Final, TypeVar, TypeVarTuple, get_type_hints
 
 import msgspec
+from uvloop import new_event_loop
 
 from liferaft.errors import LiferaftError
-from liferaft.system.event_loops import new_event_loop
 from tools.bench.builds import Build
 
 LINE_BYTES_MAX: Final = 2**30
