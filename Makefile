@@ -80,8 +80,7 @@ soak: SECONDS ?= 600
 soak: $(VENV)/.test $(VENV)/.fuzz $(VENV)/.bench ## Run the long tests with new random seeds: make soak SECONDS=3600 [PART=schedules]
 	@$(BIN)/python -m tests.soak --seconds $(SECONDS) $(if $(PART),--part $(PART)) $(ARGS)
 
-# Only the examples need the tools of the tests.
-release-check: $(VENV)/.release $(if $(findstring --part,$(ARGS)),$(if $(findstring examples,$(ARGS)),setup),setup) ## Build dist/; try each extra, liferaft-etcd and the examples of 0.1.0, and run `make test`
+release-check: $(VENV)/.release ## Build dist/; try each extra and liferaft-etcd, and run `make test` with each Python
 	@$(BIN)/python -m tools.release $(ARGS)
 
 setup: $(GROUPS:%=$(VENV)/.%) $(VENV)/.etcd ## Install liferaft with all extras, liferaft-etcd and the development tools

@@ -11,7 +11,7 @@
 name: liferaft
 
 x-image: &image
-  image: liferaft:0.2.0.dev0
+  image: liferaft:0.3.0.dev0
   pull_policy: never
   # Only the owner of the folders can read their keys.
   user: "${OWNER:?set it in .env to the owner of the folders, as UID:GID}"

@@ -9,6 +9,6 @@ resources:
   # - application.yaml
 images:
   # For the nodes and the admin's pod.
-  - { name: liferaft, newName: registry.example.com/liferaft, newTag: "0.2.0.dev0" }
+  - { name: liferaft, newName: registry.example.com/liferaft, newTag: "0.3.0.dev0" }
   # For workers.yaml and application.yaml.
   - { name: application, newName: registry.example.com/shop, newTag: "1" }

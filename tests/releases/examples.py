@@ -18,6 +18,7 @@ _BACKUP_NOTE = "test_a_deleted_actor_is_copied_back_from_a_backup"
 
 
 class Break(NamedTuple):
+    releases: list[str]
     file: str
     old: str
     new: str
@@ -30,8 +31,8 @@ def listed_breaks():
 
 
 def is_in_changelog(entry, changelog):
-    """Return whether a section of a later version than 0.1.0 has the quoted words."""
-    later, _, _ = changelog.partition("\n## 0.1.0")
+    """Return whether a section of a later version than the entry's has the quoted words."""
+    later, _, _ = changelog.partition(f"\n## {entry.releases[-1]}")
     _, _, sections = later.partition("\n## ")
     words = " ".join(entry.changelog.split())
     return bool(words) and words in " ".join(sections.split())

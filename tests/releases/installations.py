@@ -1,5 +1,6 @@
-"""Runs programs with the real code of 0.1.0, which comes from git, or with the present code."""
+"""Runs programs with the real code of a release, which comes from git, or with the present code."""
 
+import importlib.metadata
 import os
 import subprocess
 import sys
@@ -17,14 +18,17 @@ PROGRAMS = Path(__file__).with_name("programs")
 
 RUN_TIMEOUT = 280.0
 
-FIRST_VERSION = "0.1.0"
-FIRST_COMMIT = "d8c4ff762df2c5bf58aa2d92e7a9bf71e0c46fb7"
+COMMITS = {
+    "0.1.0": "d8c4ff762df2c5bf58aa2d92e7a9bf71e0c46fb7",
+    "0.2.0": "ede20e3312e75ea67b43a4a5c571e45b34cd0324",
+}
+"""The commit of each release, the oldest first."""
 
 
-def extract_first_release(directory, *paths):
-    """Write these paths of the commit into a directory. Skip the test if git lacks the commit."""
+def extract_release(version, directory, *paths):
+    """Write these paths of a release into a directory. Skip the test if git lacks the commit."""
     archive = subprocess.run(
-        ["git", "archive", FIRST_COMMIT, *paths], cwd=ROOT, capture_output=True, check=False
+        ["git", "archive", COMMITS[version], *paths], cwd=ROOT, capture_output=True, check=False
     )
     if archive.returncode:
         pytest.skip(f"needs a clone with its whole history: {archive.stderr.decode().strip()}")
@@ -34,6 +38,7 @@ def extract_first_release(directory, *paths):
 class Installation(NamedTuple):
     """One version of liferaft. `source` is the directory that contains the package."""
 
+    version: str
     source: Path
 
     @contextmanager
@@ -61,19 +66,19 @@ class Installation(NamedTuple):
         return os.environ | {"PYTHONPATH": str(self.source)}
 
 
-PRESENT = Installation(Path(liferaft.__file__).parents[1])
+PRESENT = Installation(importlib.metadata.version("liferaft"), Path(liferaft.__file__).parents[1])
 
 
-def install_first_release(directory):
-    extract_first_release(directory, "src")
+def install_release(version, directory):
+    extract_release(version, directory, "src")
     # liferaft reads its version from the metadata, which would otherwise be the present one.
-    metadata = directory / "src" / f"liferaft-{FIRST_VERSION}.dist-info" / "METADATA"
+    metadata = directory / "src" / f"liferaft-{version}.dist-info" / "METADATA"
     metadata.parent.mkdir()
-    metadata.write_text(f"Metadata-Version: 2.1\nName: liferaft\nVersion: {FIRST_VERSION}\n")
-    first = Installation(directory / "src")
-    imported = first.run("-c", "import liferaft; print(liferaft.__file__)")
+    metadata.write_text(f"Metadata-Version: 2.1\nName: liferaft\nVersion: {version}\n")
+    release = Installation(version, directory / "src")
+    imported = release.run("-c", "import liferaft; print(liferaft.__file__)")
     assert imported.startswith(str(directory)), "the tests would compare the code with itself"
-    return first
+    return release
 
 
 def stop(process):

@@ -1,4 +1,4 @@
-"""Clients and servers of the present code work with the real code of 0.1.0."""
+"""Clients and servers of the present code work with the real code of each release."""
 
 import pytest
 
@@ -14,9 +14,9 @@ def visit(*, client, server):
         return int(client.run("visitor.py", output_of(process).readline().strip()))
 
 
-def test_an_old_client_calls_a_new_server(first):
-    assert 801 == visit(client=first, server=PRESENT)
+def test_an_old_client_calls_a_new_server(old):
+    assert 801 == visit(client=old, server=PRESENT)
 
 
-def test_a_new_client_calls_an_old_server(first):
-    assert 801 == visit(client=PRESENT, server=first)
+def test_a_new_client_calls_an_old_server(old):
+    assert 801 == visit(client=PRESENT, server=old)

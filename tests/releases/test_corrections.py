@@ -1,4 +1,4 @@
-"""A log of 0.1.0 is replayed with the values that 0.1.0 changed. New commands keep theirs."""
+"""A log of 0.1.0 is replayed with the values that 0.1.0 changed. Later commands keep theirs."""
 
 import pytest
 
@@ -11,17 +11,23 @@ from tests.releases.programs.readings import Readings
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
-def test_a_replay_keeps_the_arguments_of_its_timers(first, tmp_path):
+@pytest.mark.parametrize(
+    ("old", "result", "notes"),
+    [("0.1.0", "[1.0]", ["[1.0]", "[2.0]"]), ("0.2.0", "[1]", ["refused", "[1.0]"])],
+    ids=["0.1.0", "0.2.0"],
+    indirect=["old"],
+)
+def test_a_replay_keeps_the_arguments_of_its_timers(old, result, notes, tmp_path):
     (address,) = free_addresses(1)
     options = "--id=n1", f"--peers=n1={address}", f"--data={tmp_path}", "--object=readings:Readings"
 
-    with first.node(*options) as old:
+    with old.node(*options) as node:
         with liferaft.connect(Readings, address, timeout=RUN_TIMEOUT) as readings:
-            assert "[1.0]" == repr(readings.add())
+            assert result == repr(readings.add())
             before = readings.read()
-        kill(old)
+        kill(node)
 
     with PRESENT.node(*options), liferaft.connect(Readings, address, timeout=RUN_TIMEOUT) as stub:
-        assert ["[1.0]", "[2.0]"] == before == stub.read()
+        assert notes == before == stub.read()
         assert wait_until(lambda: "[1]" == repr(stub.add()))
         assert ["refused", "[1.0]"] == stub.read()[-2:]

@@ -1,4 +1,4 @@
-"""Under the first rules, `JobQueue` does exactly what the real code of 0.1.0 does."""
+"""Under the rules of a release, `JobQueue` does exactly what the real code of that release does."""
 
 import pytest
 
@@ -11,14 +11,14 @@ from tests.support.running import output_of
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 RANDOM_COMMANDS = """
-import hashlib, random
+import hashlib, random, sys
 from liferaft.errors import LiferaftError
 from liferaft.recipes.queue import Job, JobQueue
 from liferaft.replicated.state.digest import encoded_state
 from liferaft.testing import ManualClock
 
 clock = ManualClock(queue := JobQueue())
-clock._commands.rules = clock._queries.rules = 1
+clock._commands.rules = clock._queries.rules = int(sys.argv[1])
 stub, draw = clock.stub, random.Random(1)
 stub.set_quota(8000)
 
@@ -51,11 +51,12 @@ runpy.run_module("liferaft", run_name="__main__")
 """
 
 
-def test_random_commands_give_the_same_replies_states_and_timers(first):
-    expected = first.run("-c", RANDOM_COMMANDS).splitlines()
+@pytest.mark.parametrize(("old", "level"), [("0.1.0", "1"), ("0.2.0", "4")], indirect=["old"])
+def test_random_commands_give_the_same_replies_states_and_timers(old, level):
+    expected = old.run("-c", RANDOM_COMMANDS, level).splitlines()
 
     assert any("QuotaExceeded" in line for line in expected)
-    assert expected == PRESENT.run("-c", RANDOM_COMMANDS).splitlines()
+    assert expected == PRESENT.run("-c", RANDOM_COMMANDS, level).splitlines()
 
 
 def test_a_replay_does_not_bring_back_a_dead_letter_that_has_expired(first, tmp_path):

@@ -27,7 +27,7 @@ def check(request, tmp_path):
         (tmp_path / name).parent.mkdir(parents=True)
         (tmp_path / name).write_text(EXAMPLES[name].replace("CALL", call))
         assert [name] == examples_in(tmp_path)
-        check_example(tmp_path, name, [Break(name, *each, "") for each in edits], tmp_path)
+        check_example(tmp_path, name, [Break([], name, *each, "") for each in edits], tmp_path)
 
     return run
 
@@ -68,4 +68,4 @@ def test_each_listed_break_has_its_entry_in_the_changelog():
 def test_only_the_entry_of_a_later_version_counts(quoted, is_found):
     changelog = "# Changelog\n\n## 0.2.0\n\n- Pass\n  `data`.\n\n## 0.1.0\n\nThe first release.\n"
 
-    assert is_found == is_in_changelog(Break("README.md", "a", "b", quoted), changelog)
+    assert is_found == is_in_changelog(Break(["0.1.0"], "README.md", "a", "b", quoted), changelog)

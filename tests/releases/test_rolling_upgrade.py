@@ -1,6 +1,5 @@
-"""Three nodes go from the real code of 0.1.0 to the present code, while both versions write."""
+"""Three nodes go from the real code of a release to the present code, while both versions write."""
 
-import importlib.metadata
 from contextlib import ExitStack, closing
 
 import pytest
@@ -9,12 +8,11 @@ import liferaft
 from liferaft.node.local_cluster import free_addresses
 from liferaft.recipes import Store
 from tests.docs.pages import wait_until
-from tests.releases.installations import FIRST_VERSION, PRESENT, RUN_TIMEOUT, kill, stop
+from tests.releases.installations import PRESENT, RUN_TIMEOUT, kill, stop
 from tests.support.running import output_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
-PRESENT_VERSION = importlib.metadata.version("liferaft")
 NODE_OPTIONS = (
     *("--recipes", "--object=journal:Journal", "--log-level=warning"),
     "--compare-interval=0.5",
@@ -26,15 +24,15 @@ NODE_OPTIONS = (
 class Deployment:
     """Three nodes, a client of each version that writes all the time, and a worker."""
 
-    def __init__(self, stack, first, directory):
+    def __init__(self, stack, old, directory):
         self._stack = stack
         self._directory = directory
-        self._installations = {FIRST_VERSION: first, PRESENT_VERSION: PRESENT}
+        self._installations = {old.version: old, PRESENT.version: PRESENT}
         self._peers = dict(zip(("n1", "n2", "n3"), free_addresses(3), strict=True))
         self.address = ",".join(self._peers.values())
-        self._nodes = {name: self._start_node(name, first) for name in self._peers}
-        self._worker = self._start_worker(FIRST_VERSION)
-        self._worker_version = FIRST_VERSION
+        self._nodes = {name: self._start_node(name, old) for name in self._peers}
+        self._worker = self._start_worker(old.version)
+        self._worker_version = old.version
         self._clients = [
             stack.enter_context(installation.start("traffic.py", version, self.address))
             for version, installation in self._installations.items()
@@ -108,18 +106,18 @@ class Deployment:
 class Polls:
     """A worker of each version that runs through the whole upgrade, and mail that waits for it."""
 
-    def __init__(self, stack, first, address):
+    def __init__(self, stack, old, address):
         self._stack = stack
-        self._first = first
+        self._old = old
         self._address = address
         self._sent = 0
-        self._old_worker = self._work(first, fee=0)
-        self._run(first, "open_polls")
+        self._old_worker = self._work(old, fee=0)
+        self._run(old, "open_polls")
         self._new_worker = self._work(PRESENT, fee=5)
 
     def use(self):
         """Let a client of each version call both workers, and send a message that has to wait."""
-        for installation in self._first, PRESENT:
+        for installation in self._old, PRESENT:
             self._run(installation, "use", self._sent)
             self._sent += 1
 
@@ -127,10 +125,10 @@ class Polls:
         self._stop(self._old_worker)
         self._run(PRESENT, "close_polls")
         self._stop(self._new_worker)
-        # The store knows the class, although both workers have registered with nodes of 0.1.0.
+        # The store knows the class, although both workers have registered with the old nodes.
         assert "a class in the module polls," in self._run(PRESENT, "start_namesake")
         assert "5\n" == self._run(PRESENT, "show_idle_fee", 9)
-        for installation, name in (self._first, "OldInbox"), (PRESENT, "NewInbox"):
+        for installation, name in (self._old, "OldInbox"), (PRESENT, "NewInbox"):
             self._run(installation, "read_inbox", name, self._sent)
 
     def _run(self, installation, function, *arguments):
@@ -149,15 +147,16 @@ class Polls:
         return f"import polls; polls.{function}(*{(self._address, *arguments)!r})"
 
 
-def test_nodes_are_upgraded_one_at_a_time_and_no_acknowledged_write_is_lost(first, tmp_path):
+def test_nodes_are_upgraded_one_at_a_time_and_no_acknowledged_write_is_lost(old, tmp_path):
     with ExitStack() as stack:
-        deployment = Deployment(stack, first, tmp_path)
-        polls = Polls(stack, first, deployment.address)
+        deployment = Deployment(stack, old, tmp_path)
+        polls = Polls(stack, old, deployment.address)
+        letters = old.run("dead_letters.py", "make", deployment.address)
         deployment.work_under("n2")
         polls.use()
 
         deployment.upgrade("n1", stop)
-        assert [PRESENT_VERSION, FIRST_VERSION, FIRST_VERSION] == deployment.releases()
+        assert [PRESENT.version, old.version, old.version] == deployment.releases()
         deployment.work_under("n2")
         deployment.work_under("n1")
         polls.use()
@@ -167,10 +166,12 @@ def test_nodes_are_upgraded_one_at_a_time_and_no_acknowledged_write_is_lost(firs
         polls.use()
 
         deployment.upgrade("n3", stop)
-        assert 3 * [PRESENT_VERSION] == deployment.releases()
+        assert 3 * [PRESENT.version] == deployment.releases()
         deployment.work_under("n3")
         polls.use()
 
+        assert letters == old.run("dead_letters.py", "show", deployment.address)
+        PRESENT.run("dead_letters.py", "retry", deployment.address)
         rounds = deployment.finish()
         polls.finish()
         with closing(Store(deployment.address)) as store:

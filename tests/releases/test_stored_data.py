@@ -1,4 +1,4 @@
-"""The present code opens what the real code of 0.1.0 has stored, and gives the same results."""
+"""The present code opens what the real code of each release has stored, with the same results."""
 
 import asyncio
 import json
@@ -10,7 +10,7 @@ import pytest
 
 from liferaft.node.local_cluster import free_addresses
 from tests.releases import stored_replies
-from tests.releases.installations import PRESENT, Installation, kill, stop
+from tests.releases.installations import COMMITS, PRESENT, Installation, kill, stop
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -20,7 +20,7 @@ NO_SNAPSHOTS = ("--snapshot-entries=100000000", "--snapshot-log-bytes=1000000000
 class Cluster(NamedTuple):
     """One node with the recipes and the classes of `programs/warehouse.py`."""
 
-    first: Installation
+    old: Installation
     data: Path
     address: str
 
@@ -31,10 +31,10 @@ class Cluster(NamedTuple):
         )
 
     async def write(self, part):
-        """Let 0.1.0 write, and kill it. Return its state, and the sessions with their replies."""
-        with self.node(self.first, *NO_SNAPSHOTS) as node:
+        """Let the release write, and kill it. Return its state, and the sessions with replies."""
+        with self.node(self.old, *NO_SNAPSHOTS) as node:
             async with stored_replies.recording(self.address) as (proxy, sessions):
-                await asyncio.to_thread(self.first.run, f"{part}.py", self.address, proxy)
+                await asyncio.to_thread(self.old.run, f"{part}.py", self.address, proxy)
             state = self.state()
             kill(node)
         assert [] == list(self.data.glob("snapshots/*")), "not all commands would be replayed"
@@ -43,8 +43,8 @@ class Cluster(NamedTuple):
         return state, list(sessions)
 
     def state(self):
-        """Read with the client of 0.1.0, so that equal values always print in the same way."""
-        return json.loads(self.first.run("read_state.py", self.address))
+        """Read with the release's client, so that equal values always print in the same way."""
+        return json.loads(self.old.run("read_state.py", self.address))
 
     async def check(self, state, sessions):
         assert state == self.state()
@@ -56,8 +56,8 @@ class Cluster(NamedTuple):
 
 
 @pytest.fixture
-def cluster(first, tmp_path):
-    yield Cluster(first, tmp_path / "data", *free_addresses(1))
+def cluster(old, tmp_path):
+    yield Cluster(old, tmp_path / "data", *free_addresses(1))
     # The data have hundreds of megabytes. A killed node's child may still be writing a snapshot.
     shutil.rmtree(tmp_path, ignore_errors=True)
 
@@ -71,19 +71,34 @@ async def test_the_log_of_a_killed_node_gives_the_same_state_and_replies(cluster
     # The old values must also fit into a snapshot of the present code.
     with cluster.node(PRESENT):
         await cluster.check(state, sessions)
-        PRESENT.run("resume.py", cluster.address)
+        PRESENT.run("resume.py", cluster.address, cluster.old.version)
 
 
-async def test_the_snapshot_of_a_stopped_node_gives_the_same_state_and_replies(cluster, first):
+async def test_the_snapshot_of_a_stopped_node_gives_the_same_state_and_replies(cluster, old):
     state, sessions = await cluster.write("write_values")
-    with cluster.node(first) as node:
+    with cluster.node(old) as node:
         assert state == cluster.state()
         stop(node)
     assert list(cluster.data.glob("snapshots/*"))
 
     with cluster.node(PRESENT):
         await cluster.check(state, sessions)
-        PRESENT.run("resume.py", cluster.address)
+        PRESENT.run("resume.py", cluster.address, cluster.old.version)
+
+
+@pytest.mark.parametrize("old", list(COMMITS)[:-1], indirect=True)
+async def test_a_log_that_each_later_release_has_continued_gives_the_same_state(cluster, installed):
+    _, sessions = await cluster.write("write_values")
+    versions = list(COMMITS)
+    for version in versions[versions.index(cluster.old.version) + 1 :]:
+        with cluster.node(installed(version), *NO_SNAPSHOTS) as node:
+            installed(version).run("add_values.py", cluster.address)
+            state = cluster.state()
+            kill(node)
+
+    with cluster.node(PRESENT):
+        await cluster.check(state, sessions)
+        PRESENT.run("resume.py", cluster.address, cluster.old.version)
 
 
 @pytest.mark.timeout(600)

@@ -22,7 +22,6 @@ from tools.release.environments import (
     Environment,
     Versions,
     find_python,
-    run_old_examples,
     run_tests,
     try_out,
 )
@@ -43,7 +42,7 @@ EXTRAS: Final = (NO_EXTRA, *_PROJECT["optional-dependencies"], WITH_ADDON)
 @APP.default
 def check(
     *,
-    part: tuple[Literal["wheel", "examples", "tests"], ...] = ("wheel", "examples", "tests"),
+    part: tuple[Literal["wheel", "tests"], ...] = ("wheel", "tests"),
     python: tuple[str, ...] = PYTHONS,
     extra: tuple[str, ...] = EXTRAS,
     versions: tuple[Versions, ...] = ("newest", "lowest"),
@@ -55,8 +54,7 @@ def check(
     Parameters
     ----------
     part
-        Use the wheel with each extra, run the examples of the pages of 0.1.0 with the present
-        library, or run `make test` in the source distribution.
+        Use the wheel with each extra, or run `make test` in the source distribution.
     python
         Name or path of an interpreter.
     extra
@@ -66,7 +64,7 @@ def check(
     """
     if unknown := sorted(set(extra) - set(EXTRAS)):
         raise ConfigurationError(f"there is no extra {unknown[0]}: use {', '.join(EXTRAS)}")
-    interpreters = {} if part == ("examples",) else dict(map(find_python, python))
+    interpreters = dict(map(find_python, python))
     try:
         source, wheel = build(ROOT, ROOT / "dist")
         addon_source, addon_wheel = build(ADDON, ROOT / "dist" / ADDON.name)
@@ -86,8 +84,6 @@ def check(
             version = interpreters[each.python]
             title = f"Python {version}, extra {each.extra}, {each.versions} versions"
             trials.append((title, partial(try_out, wheel, addon_wheel, each)))
-    if "examples" in part:
-        trials.append(("The examples of 0.1.0", run_old_examples))
     if "tests" in part:
         for executable, version in interpreters.items():
             trials.append((f"Python {version}, make test", partial(run_tests, source, executable)))

@@ -5,7 +5,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 from typing import Final, Literal, NamedTuple, TypeAlias
@@ -89,17 +88,6 @@ def run_tests(source: Path, python: Path) -> str | None:
         ):
             if not _succeeds(command, log, TESTS_TIMEOUT):
                 return log.read_text(encoding="utf-8", errors="replace")
-    return None
-
-
-def run_old_examples() -> str | None:
-    """Run the examples of 0.1.0 in this environment. Return the output if one fails."""
-    with tempfile.TemporaryDirectory(prefix="liferaft-release-") as name:
-        log = Path(name) / "log"
-        tests = ROOT / "tests" / "releases" / "old_examples.py"
-        command = [sys.executable, "-m", "pytest", "-q", "-n", "2", "--fail-on-skip", str(tests)]
-        if not _succeeds(command, log, TESTS_TIMEOUT):
-            return log.read_text(encoding="utf-8", errors="replace")
     return None
 
 

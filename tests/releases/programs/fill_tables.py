@@ -1,7 +1,7 @@
-"""Fills each table of the recipes to the limit that limits.md of 0.1.0 states.
+"""Fills each table of the recipes to the limit that limits.md states.
 
-Only 0.1.0 runs this program. The last call that fits and the first one that does not go through the
-proxy, which records their replies.
+Only the releases run this program. The last call that fits and the first one that does not go
+through the proxy, which records their replies.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Calls at and beyond a limit. Only 0.1.0 runs this module.
+"""Calls at and beyond a limit. Only the releases run this module.
 
 `at_most` checks that the limit is where the program expects it. A later release that moves it
 in either direction then replays one of the calls with another result.

@@ -73,7 +73,8 @@ def open_polls(address):
         for key in "cancelled", "moved", "twice":
             polls[key].remind(HOUR, {"b": 2, "a": 1})
         polls["twice"].remind(HOUR, {"a": 1, "b": 2})
-        assert 2 == len(polls.state("twice").timers)
+        # For 0.1.0, the order of a dict's keys made these two timers differ.
+        assert (2 if VERSION == "0.1.0" else 1) == len(polls.state("twice").timers)
 
 
 def use(address, number):

@@ -1,6 +1,6 @@
 """Prints all that queries show of the cluster's state, except the values that change with time.
 
-Only 0.1.0 runs this program, against nodes of both versions.
+Only the releases run this program, against nodes of all versions.
 """
 
 import json

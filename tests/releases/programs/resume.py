@@ -11,7 +11,8 @@ from warehouse import DAY, Alarms, Cart, Line, Warehouse
 import liferaft
 from liferaft import recipes
 
-(ADDRESS,) = sys.argv[1:]
+ADDRESS, WRITER = sys.argv[1:]
+LARGEST_GOODS = MIB - (15 if WRITER == "0.1.0" else 38)
 
 
 def resume_own_classes():
@@ -48,7 +49,7 @@ def resume_recipes():
 def resume_actors(carts):
     assert not liferaft.send_once("i" * 256, carts["waiting"].add, JAM)
     assert ([TEA], ANN, [STANDARD_VALUES]) == carts["ann"].contents()
-    assert ([TEA, JAM], ANN, [STANDARD_VALUES, MIB - 15]) == carts["waiting"].contents(notes=2)
+    assert ([TEA, JAM], ANN, [STANDARD_VALUES, LARGEST_GOODS]) == carts["waiting"].contents(notes=2)
     assert ([JAM], None, []) == carts["snoozing"].contents(lines=1)
     assert carts["timers"].cancel(Line("later", Decimal(999)))
     assert 1 == carts.retry_dead()

@@ -1,4 +1,4 @@
-"""The classes whose data 0.1.0 stores.
+"""The classes whose data the releases store.
 
 `Warehouse` reaches its code in each way that the fingerprint follows. If a release walks one of
 them differently, the class looks changed, and the node refuses to replay its log.
@@ -168,6 +168,10 @@ class Warehouse(Audited):
     def keep(self, thing: Any) -> Any:
         self.things.append(Thing(value=thing))
         return thing
+
+    def count(self) -> list[int] | list[float | None]:
+        """Return a value whose stored reply depends on the feature level."""
+        return [len(self.lines)]
 
     def deliver(self, goods: bytes) -> None:
         self.deliveries.append((len(goods), hashlib.sha256(goods).hexdigest()))

@@ -1,6 +1,6 @@
 """Writes ordinary values, the largest values, and commands that are refused.
 
-Only 0.1.0 runs this program. The limits are those of its pages limits.md, state.md and types.md.
+Only the releases run this program. The limits are those of limits.md, state.md and types.md.
 A few bytes that are subtracted from a limit are those of the encoding. Commands go through the
 proxy, which records their replies.
 """
@@ -9,6 +9,7 @@ import contextlib
 import functools
 import sys
 from decimal import Decimal
+from importlib.metadata import version
 
 from limits import at_most, recipe, refused
 from samples import ANN, JAM, KIB, MIB, STANDARD_VALUES, TEA
@@ -20,6 +21,8 @@ from liferaft.recipes import Compare, Delete, Put, Run, Transaction
 from liferaft.recipes.schedule import Definition
 
 ADDRESS, PROXY = sys.argv[1:]
+MAIL_BYTES = 15 if version("liferaft") == "0.1.0" else 38
+"""What a message of `Cart.weigh` has besides its goods. Since 0.2.0, that includes its types."""
 
 
 def nested(levels, wrap, innermost):
@@ -31,6 +34,7 @@ def write_warehouse():
     warehouse.order(TEA)
     warehouse.order(JAM, rebate="half", shipping="express")
     warehouse.order_all([TEA, JAM])
+    warehouse.count()
     warehouse.register(ANN)
     warehouse.register(None)
     warehouse.charge("Ann", 7)
@@ -164,7 +168,8 @@ def write_actors():
         at_most(MIB - 15, lambda size: record([size]), LimitReached)
         at_most(MIB - 1956, lambda size: record([MIB - 50, MIB - 50, 2000, size]), LimitReached)
         at_most(500, functools.partial(carts["sender"].tell, "told"), LimitReached)
-        at_most(MIB // 2 - 15, functools.partial(carts["sender"].tell, "told", 2), LimitReached)
+        tell_twice = functools.partial(carts["sender"].tell, "told", 2)
+        at_most(MIB // 2 - MAIL_BYTES, tell_twice, LimitReached)
         carts["told"].contents(notes=502)
         carts["timers"].add_later(lines[:500])
         carts["timers"].add_later(lines[500:1000])
@@ -175,7 +180,7 @@ def write_actors():
     assert liferaft.send_once("i" * 256, carts["waiting"].add, JAM)
     liferaft.send(carts["waiting"].assign, ANN)
     liferaft.send(carts["waiting"].note, STANDARD_VALUES)
-    at_most(MIB - 15, lambda size: liferaft.send(carts["waiting"].weigh, bytes(size)))
+    at_most(MIB - MAIL_BYTES, lambda size: liferaft.send(carts["waiting"].weigh, bytes(size)))
     carts.close()
 
 

@@ -4,13 +4,13 @@ import subprocess
 
 import pytest
 
-from tests.releases.installations import extract_first_release
+from tests.releases.installations import extract_release
 from tools.bench.builds import Build
 
 
 @pytest.mark.parametrize("module", ["stores.liferaft", "rpc_clients", "rpc_servers", "worker"])
 def test_the_processes_of_a_baseline_need_nothing_that_the_first_release_lacks(module, tmp_path):
-    extract_first_release(tmp_path, "src")
+    extract_release("0.1.0", tmp_path, "src")
     build = Build("0.1.0", tmp_path / "src")
     program = f"import liferaft, tools.bench.{module}; print(liferaft.__file__)"
 
