@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field, make_dataclass
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,7 @@ from liferaft.recipes.helpers.values import Values
 from liferaft.recipes.job_json import JSON_MARK
 from liferaft.recipes.queue import JobQueue
 from liferaft.replicated.hosted_object import ReplicatedObject
+from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.rpc.wire.codec import ArgumentsCodec, decode_frame, encode
 from liferaft.rpc.wire.frames import CHUNK_ITEMS_MAX, Chunk
@@ -210,6 +211,39 @@ def test_a_node_refuses_it_before_the_log():
         assert cluster.replica("n1").count == 3
 
 
+@dataclass
+class Order:
+    total: Decimal
+    note: str
+    wanted_at: float
+    placed_at: float = field(default_factory=liferaft.monotonic)
+
+    def __post_init__(self) -> None:
+        if self.wanted_at > self.placed_at:
+            raise ValueError("the order is from the future")
+
+
+class Orders:
+    def add(self, order: Order) -> float:
+        return order.placed_at
+
+
+@pytest.mark.parametrize("note", ["tea", "see commit 3e451ab"])
+def test_the_check_gives_a_hook_the_log_time_whatever_the_text_of_the_arguments(note):
+    older = make_dataclass("Order", [("total", Decimal), ("note", str), ("wanted_at", float)])
+
+    class OlderOrders:
+        def add(self, order: older) -> float: ...
+
+    with SimulatedCluster(Orders, size=1) as cluster:
+        stub = cluster.stub(OlderOrders)
+        cluster.run(stub.add(older(Decimal(1), note, 0.0)))
+        cluster.sleep(1)
+        earlier = cluster.run(stub.add(older(Decimal(1), note, 0.0)))
+
+        assert 0 < earlier <= cluster.run(stub.add(older(Decimal(1), note, earlier)))
+
+
 class Prices(pydantic.BaseModel, extra="allow"):
     __pydantic_extra__: dict[str, Decimal]
 
@@ -242,7 +276,8 @@ class Shop:
 
 
 def check_command(method, argument):
-    ReplicatedObject("Shop", Shop()).check_new_command(method, msgspec.Raw(encode([argument])))
+    data = msgspec.Raw(encode([argument]))
+    ReplicatedObject("Shop", Shop()).check_new_command(method, data, LogTime())
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,6 @@
 """The limits on a new value, and that they do not apply to other data."""
 
 import datetime as dt
-import uuid
 from collections import Counter
 from dataclasses import dataclass
 from decimal import Decimal
@@ -16,7 +15,7 @@ from msgspec.msgpack import Ext
 from liferaft.errors import InvalidArgument
 from liferaft.rpc.wire.codec import ArgumentsCodec
 from liferaft.serialization import item_counts
-from liferaft.serialization.admission import check_carried, may_have_large_decimal
+from liferaft.serialization.admission import check_carried
 from liferaft.serialization.converters import untyped
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.invalid_fields import invalid_fields
@@ -79,26 +78,6 @@ def test_a_key_that_msgspec_refuses_does_not_hide_a_counter() -> None:
 
     with pytest.raises(Mismatch, match="Expected numbers"):
         check_carried(b"\x81\x80" + counter)
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        *("1e401", "1.E+9_9_9", "1_e-_999", "0e-999999", "9" * 4001, "9_" * 4001),
-        *("1e\u0669\u0669\u0669", "\u0967e9\U0001d7d89", "\u0669" * 4001),
-    ],
-    ids=lambda text: ascii(text[:12]),
-)
-def test_the_search_finds_each_spelling_of_a_large_decimal(text: str) -> None:
-    assert Decimal(text).is_finite()
-    assert may_have_large_decimal(encode([uuid.UUID(int=1), text]))
-
-
-def test_the_search_passes_ordinary_rows() -> None:
-    key = uuid.UUID("1234e567-4e12-4e34-8e56-1e2345678901")
-    row = {"id": key, "price": 1.5, "rate": Decimal("1E-8"), "note": None}
-
-    assert not may_have_large_decimal(encode([row] * 1000))
 
 
 @pytest.fixture

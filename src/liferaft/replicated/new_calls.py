@@ -10,11 +10,10 @@ import msgspec
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.serialization import admission
 from liferaft.serialization.item_counts import UNCOUNTED_BYTES_MAX, check_item_counts
-from liferaft.serialization.values import may_have_limited_codec
 
 
 class NewCallCheck:
-    """Refuses costly arguments of one method. It decodes only those whose bytes are suspicious."""
+    """Refuses costly arguments of one method. It decodes them if their types allow such a value."""
 
     def __init__(self, method: MethodSignature) -> None:
         codec = self._codec = method.arguments
@@ -32,15 +31,10 @@ class NewCallCheck:
         is_large = len(arguments) > UNCOUNTED_BYTES_MAX
         if is_large:
             codec.check(check_item_counts, arguments)
-        if not self.is_needed:
-            return
-        data = bytes(arguments)
-        has_counter = admission.may_have_counter(data)
         if self._values_in is not None:
-            for each in self._values_in(*codec.decode(data)) if has_counter or is_large else ():
-                codec.check(admission.check_carried, each)
-            return
-        is_suspicious = codec.needs_admission or has_counter or may_have_limited_codec(data)
-        if is_suspicious or admission.may_have_large_decimal(data):
+            if is_large or admission.may_have_counter(bytes(arguments)):
+                for each in self._values_in(*codec.decode(arguments)):
+                    codec.check(admission.check_carried, each)
+        elif self.is_needed:
             decode = partial(codec.decode, is_new=True)
-            run(lambda: codec.check(partial(admission.admit_on_node, decode), data))
+            run(lambda: codec.check(partial(admission.admit_on_node, decode), arguments))

@@ -4,13 +4,12 @@ They apply only where a call is admitted. A log, a state, a mail or a job is dec
 because a refusal there would lose data, or change the result of a replay.
 
 A server decodes a new call inside `admit`. A node executes a command only after it is in the log,
-so the leader decodes it once more beforehand, if a quick search of the bytes finds a reason. Of a
+so the leader decodes it once more beforehand, if its annotations allow a costly value. Of a
 mail or a job the leader has no class, and `check_carried` reads only the bytes.
 """
 
 import dataclasses
 import numbers
-import re
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from contextvars import ContextVar
@@ -51,16 +50,6 @@ _PLAIN_NUMBERS: Final = frozenset({int, float, bool})
 _COUNTER_NAME: Final = (TYPE_EXTENSION, b"collections.Counter")
 _COUNTER_BYTES: Final = bytes([TYPE_EXTENSION]) + _COUNTER_NAME[1]
 _BAD_COUNTS: Final = "Expected numbers as the counts of a `Counter`: use a `dict` for other values"
-
-# `Decimal` also reads underscores, and the digits of all scripts.
-_EXPONENT: Final = re.compile(
-    rb"e(?<=[\d._\x80-\xbf]e)[-+_]*+(?:(?:\d|[\xd9-\xf0][\x80-\xbf]++)_*+){3}"
-)
-_UUID: Final = re.compile(rb"\xd9\x24[\da-f]{8}(?:-[\da-f]{4}){4}[\da-f]{8}")
-_IS_IN_NUMBER: Final = bytes(
-    chr(each) in "0123456789._" or not chr(each).isascii() for each in range(256)
-)
-_LONG_NUMBER: Final = b"\x01" * 3900
 
 
 class BeyondLimit(Mismatch):
@@ -127,15 +116,6 @@ def check_decimal_size(value: Decimal) -> None:
         exponent_max = _ZERO_EXPONENT_MAX
     if abs(value.adjusted()) > exponent_max:
         raise Mismatch(f"Expected a `Decimal` with an exponent of at most ±{exponent_max}")
-
-
-def may_have_large_decimal(data: bytes) -> bool:
-    """Return False if no string in MessagePack can be a `Decimal` beyond the limits."""
-    if len(data) >= len(_LONG_NUMBER) and _LONG_NUMBER in data.translate(_IS_IN_NUMBER):
-        return True
-    data = data.lower()
-    # Every third UUID has a part such as 4e123.
-    return bool(_EXPONENT.search(data) and _EXPONENT.search(_UUID.sub(b"", data)))
 
 
 def may_have_counter(data: bytes) -> bool:
