@@ -1,6 +1,7 @@
 """pydantic's `ImportString` imports no name that came from the network, except in a replay."""
 
 import json
+import subprocess
 import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from liferaft.http import Gateway
 from liferaft.recipes.helpers.values import Values
 from liferaft.recipes.job_json import JSON_MARK
 from liferaft.replicated.hosted_object import ReplicatedObject
+from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.timers import Timers
 from liferaft.rpc.wire.codec import ArgumentsCodec
@@ -218,7 +220,7 @@ def test_a_codec_under_any_does_not_hide_a_name(monkeypatch: pytest.MonkeyPatch)
     data = msgspec.Raw(encode([[Ext(2, b"Box"), {"factory": NAME}]]))
 
     with pytest.raises(liferaft.InvalidArgument, match="would run code"):
-        node.check_new_command("note", data)
+        node.check_new_command("note", data, LogTime())
     with LocalActors(Notes), pytest.raises(liferaft.InvalidArgument, match="would run code"):
         liferaft.Actors(Notes)["one"].note(Box(Plugin(factory="json.dumps")))
 
@@ -262,3 +264,25 @@ def test_the_sender_of_a_one_way_call_is_refused() -> None:
         pytest.raises(liferaft.InvalidArgument, match="would run code"),
     ):
         stub.tell(Text(text=OWN_NAME))
+
+
+WITHOUT_A_PRIVATE_NAME = """
+import sys, pydantic
+from pydantic._internal import _validators
+from liferaft.serialization.messagepack import encode
+from liferaft.serialization.values import ValueCodec
+
+class Count(pydantic.BaseModel):
+    number: int
+
+delattr(_validators, sys.argv[1])
+codec = ValueCodec(Count)
+assert Count(number=1) == codec.decode(encode({"number": 1}))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("name", ["import_string", "_import_string_logic"])
+def test_other_models_need_no_private_name_of_pydantic(name: str) -> None:
+    subprocess.run([sys.executable, "-c", WITHOUT_A_PRIVATE_NAME, name], check=True)

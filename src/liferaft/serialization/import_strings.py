@@ -43,7 +43,7 @@ def reading_stored_calls() -> Iterator[None]:
 
 def imports_names(schema: Any) -> bool:
     """Return whether a pydantic schema has an `ImportString` at any depth."""
-    import_string = sys.modules["pydantic._internal._validators"].import_string
+    import_string = _import_validator()
     parts = [schema]
     models = []
     for part in parts:
@@ -83,8 +83,19 @@ def guarded(validate: Callable[[Any], Any], schema: Any) -> Callable[[Any], Any]
 
 
 @functools.cache
+def _import_validator() -> Any:
+    """Return the function with which pydantic validates an `ImportString`."""
+    pydantic = sys.modules["pydantic"]
+    try:
+        schema = pydantic.TypeAdapter(pydantic.ImportString).core_schema
+    except (AttributeError, ImportError):
+        return object()  # No model can have a type that pydantic cannot build.
+    return schema["function"]["function"]
+
+
+@functools.cache
 def _wrap_import() -> None:
-    validators = vars(sys.modules["pydantic._internal._validators"])
+    validators = _import_validator().__globals__
     import_name = validators["_import_string_logic"]
 
     def checked(name: str) -> Any:
