@@ -95,6 +95,38 @@ def test_a_value_that_fits_both_types_arrives(old, new, value):
     assert repr(value) == repr(deliver(old, new, value)).replace("Colour", "Color")
 
 
+def own_tag(name):
+    return msgspec.defstruct(name, [("number", int)], tag=True)
+
+
+def named(name):
+    return make_dataclass(name, [("number", int)])
+
+
+@pytest.mark.parametrize("record", [named, own_tag])
+def test_a_union_may_lose_one_tagged_member_and_gain_another(record):
+    placed, paid, voided, shipped = map(record, ["Placed", "Paid", "Voided", "Shipped"])
+    old, new = placed | paid | voided, placed | paid | shipped
+
+    assert placed(1) == deliver(old, new, placed(1))
+    assert placed(1) == deliver(placed | paid | None, new, placed(1))
+    assert placed(1) == deliver(old, placed | paid | None, placed(1))
+    with pytest.raises(InvalidArgument, match="Voided"):
+        deliver(old, new, voided(1))
+
+
+def test_the_other_members_of_a_tagged_union_are_still_compared():
+    with pytest.raises(InvalidArgument, match="was str, and is now Decimal"):
+        deliver(Line | named("Voided"), Priced | named("Shipped"), Line("007"))
+
+
+def test_a_tagged_record_does_not_become_a_dict():
+    placed = own_tag("Placed")
+
+    with pytest.raises(InvalidArgument, match="could get another value than was sent"):
+        deliver(placed, dict[str, int | str], placed(1))
+
+
 def test_a_record_may_gain_a_field():
     wider = make_dataclass("Line", [("price", str), ("count", int, field(default=1))])
 

@@ -15,7 +15,7 @@ import msgspec
 from liferaft.errors import InvalidArgument
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire.codec import encode
-from liferaft.serialization.stored.type_graph import Kind, TypeGraph, graph_of
+from liferaft.serialization.stored.type_graph import NAMED, Kind, TypeGraph, graph_of
 
 TYPES_BYTES_MAX: Final = 1024
 """Each mail has the types, so larger ones are cut off: their deepest parts are not compared."""
@@ -73,8 +73,10 @@ def _change(name: str, old: TypeGraph, new: TypeGraph) -> str | None:
             continue  # The node was cut off, or is a member of an enum.
         before = old[old_node] or dict.fromkeys(_KINDS_LIKE_ANY, Kind())
         after = new[new_node] or dict.fromkeys(_KINDS_LIKE_ANY, Kind())
-        lost = sorted(before.keys() - after.keys())
-        gained = sorted(after.keys() - before.keys())
+        # While a union keeps its way of tagging, no tagged member can be read as another one.
+        tagging = set(map(_tagging_of, before.keys() & after.keys())) - {None}
+        lost = sorted(e for e in before.keys() - after.keys() if _tagging_of(e) not in tagging)
+        gained = sorted(e for e in after.keys() - before.keys() if _tagging_of(e) not in tagging)
         # `Any` reads each value, so it would also read one of a kind that it does not restore.
         if lost and (gained or not new[new_node]):
             was = " or ".join(lost) if old[old_node] else "Any"
@@ -90,6 +92,12 @@ def _change(name: str, old: TypeGraph, new: TypeGraph) -> str | None:
                     seen.add(pair)
                     waiting.append((*pair, place + label))
     return None
+
+
+def _tagging_of(kind: str) -> str | None:
+    """Return what a kind's name says about its tag, without the tag's value; None without a tag."""
+    start, has_own_tag, _ = kind.partition("=")
+    return NAMED if kind.endswith(NAMED) else start if has_own_tag else None
 
 
 def _parts(kind: Kind, other: Kind, graph: TypeGraph) -> dict[str, int]:
