@@ -31,6 +31,7 @@ from liferaft.rpc.client.thread_calls import ThreadCall
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.lines import ServedLine
 from liferaft.rpc.server.served_connection import ServedConnection
+from liferaft.rpc.transport import descriptors
 from liferaft.rpc.transport.line_socket import LineSocket
 from liferaft.rpc.transport.stream import StreamTransport
 from liferaft.rpc.wire import frames as wire
@@ -765,6 +766,19 @@ def test_a_stub_that_may_be_called_back_uses_no_line(scene: Scene) -> None:
 
 
 # When a stub opens and closes lines.
+
+
+def test_a_stub_opens_no_line_while_descriptors_are_scarce(scene: Scene) -> None:
+    scene.serve()
+    scene.connect()
+    limit = 4 * len(descriptors._sockets)
+    with scene.patch.context() as patch:
+        patch.setattr(descriptors, "open_files_max", lambda: limit)
+        for _ in range(100):
+            scene.call("zeros", 0)
+        assert (None, []) == (scene.lines._opening, scene.served)
+
+    scene.warm()
 
 
 def test_a_stub_opens_no_line_for_few_or_slow_calls(scene: Scene) -> None:

@@ -31,6 +31,7 @@ from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.driver import CallDriver
 from liferaft.rpc.runtime.threads import call_on_loop
+from liferaft.rpc.transport import descriptors
 from liferaft.rpc.transport.base import FRAME_BYTES_MAX, Transport
 from liferaft.rpc.transport.stream import StreamTransport
 from liferaft.rpc.transport.tls_stream import HANDSHAKE_TIMEOUT
@@ -212,6 +213,9 @@ class Lines:
                 if now - call.made_at > PATIENCE / 2:
                     pool.misses = 0  # Such a call would often be handed over.
                 elif pool.misses >= OPEN_AFTER and len(pool.lines) < pool.size:
+                    if not descriptors.are_plentiful():  # The program needs them for its files.
+                        self._pause(PAUSE_AFTER_BREAK)
+                        return
                     self._opening = asyncio.create_task(
                         self._open(pool), name="liferaft line", context=contextvars.Context()
                     )

@@ -47,6 +47,12 @@ def are_used_up() -> bool:
     return count_max is not None and len(_sockets) > count_max
 
 
+def are_plentiful() -> bool:
+    """Return whether liferaft may open a socket that it can do without."""
+    limit = open_files_max()
+    return limit is None or len(_sockets) < limit // 4
+
+
 def close_on_fork(descriptor: int) -> Callable[[], None]:
     """Register a socket to be closed in forked children; return a function that unregisters it.
 
