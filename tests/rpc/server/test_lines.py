@@ -15,6 +15,7 @@ from liferaft.rpc.server.access import add_token
 from liferaft.rpc.server.callee_stub import running_methods
 from liferaft.rpc.server.line_threads import SharedReader
 from liferaft.rpc.server.lines import IDLE_MAX, UNREAD_MAX
+from liferaft.rpc.transport.base import FRAME_BYTES_MAX
 from liferaft.rpc.wire import frames as wire
 from tests.rpc.lines import ADMIN, SECURITY, TIMEOUT, USER, ConcurrentTally, Peer, Scene, Tally
 
@@ -402,18 +403,37 @@ def test_a_call_behind_an_unread_reply_ends_the_line(scene: Scene) -> None:
 
 
 @READERS
-def test_the_oldest_unread_reply_is_dropped_at_the_limit(scene: Scene) -> None:
-    scene.patch.setattr(f"{LINES}.LARGE_FRAMES_MAX", 0.3)  # of 64 MiB
-    main, older = start(scene)
-    newer = scene.line(main)
-    leave_unread(scene, older)
-    main.call(1, "zeros", 0)  # The loop has checked the limit.
-    scene.served[0].active_at -= 1  # The clock of uvloop has milliseconds.
-    leave_unread(scene, newer)
-    scene.until(lambda: older.name not in scene.server.lines.open)
+def test_a_reply_that_has_not_left_is_never_dropped(scene: Scene) -> None:
+    scene.patch.setattr(f"{LINES}.LARGE_FRAMES_MAX", 0)
+    _, line = start(scene)
+    leave_unread(scene, line)
+    sweep_after(scene, 0)
 
-    assert UNKNOWN == main.call(2, "zeros", LARGE, claim=f"{older.name} 1")
-    assert LARGE == len(newer.result())
+    assert LARGE == len(line.result())
+
+
+@READERS
+def test_a_claim_ends_the_line_on_which_its_reply_waits(scene: Scene) -> None:
+    main, line = start(scene)
+    leave_unread(scene, line)
+    sweep_after(scene, 0)
+
+    assert LARGE == len(main.call(1, "zeros", 0, claim=f"{line.name} 1"))
+    assert [] == scene.served
+
+
+def test_the_newest_reply_on_its_way_is_kept_although_it_is_the_largest(scene: Scene) -> None:
+    scene.patch.setattr(f"{LINES}.LARGE_FRAMES_MAX", 300_000 / FRAME_BYTES_MAX)
+    scene.patch.setattr(f"{LINES}.IN_TRANSIT_FOR", 1000)
+    main, line = start(scene)
+    line.call(1, "zeros", 150_000)
+    scene.served[0].active_at -= 1  # The clock of uvloop has milliseconds.
+    other_line = scene.line(other := scene.main())
+    other_line.call(1, "zeros", 200_000)
+    sweep_after(scene, 0)
+
+    assert UNKNOWN == main.call(1, "zeros", 0, claim=f"{line.name} 1")
+    assert bytes(200_000) == other.call(1, "zeros", 0, claim=f"{other_line.name} 1")
 
 
 @pytest.mark.parametrize("limit", ["reply_bytes_max", "session_reply_bytes_max"])

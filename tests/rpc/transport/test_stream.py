@@ -12,6 +12,7 @@ from liferaft.rpc.transport.stream import (
     StreamShares,
     StreamTransport,
 )
+from liferaft.rpc.transport.unsent import CEILING_FACTOR
 from tests.rpc.transport.recorder import Recorder, yield_to_loop
 from tests.support.frames import encode_frame
 
@@ -472,9 +473,9 @@ class TestPressure:
 
         assert not transport.is_closed
 
-    async def test_the_unsent_bytes_of_all_connections_are_limited(self) -> None:
+    async def test_the_unsent_bytes_of_all_connections_have_a_ceiling(self) -> None:
         shares = StreamShares()
-        shares.sending.bytes_max = 1_000_000 + SPARE_BYTES
+        shares.sending.bytes_max = 2_000_000 // CEILING_FACTOR
         transports = [make_transport(is_accepted=True, shares=shares) for _ in range(3)]
         for transport, unsent_bytes in zip(transports, (6, 7, 8), strict=True):
             FakeTransport(transport, unsent_bytes=unsent_bytes * 100_000)

@@ -12,6 +12,7 @@ from typing import Final, Protocol, runtime_checkable
 
 from liferaft.errors import Overloaded, Refused
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.transport.unsent import UnsentBudget
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.frames import Call, Chunk, Credit, Frame, Notify
 
@@ -48,6 +49,9 @@ class Sender(Protocol):
 
     one_way_count: int
     """The connection's one-way calls that wait or run. Dispatchers keep this number."""
+
+    budget: UnsentBudget | None
+    """The budget for which the connection's calls wait. Those between nodes have none."""
 
     @property
     def table_methods(self) -> dict[object, set[str]]:
@@ -130,6 +134,12 @@ class Request(Protocol):
 
     def answer(self, frame: CallFrame) -> None:
         """Send an encoded `Reply` or `Failure` with this call's number."""
+
+    def answer_query(self, frame: CallFrame) -> None:
+        """Answer a call that may run again, unless its reply would add much to a full budget.
+
+        The client then repeats the call, as it does after a lost reply.
+        """
 
     def refuse(self, error: Refused) -> None:
         """Refuse the call: nothing was executed."""

@@ -50,7 +50,10 @@ def give_to_thread(line: ServedLine, transport: StreamTransport) -> bool:
 
 
 class ThreadLine:
-    """The socket of a line that a thread reads; a `LineEnd`. `on_abort` runs on the event loop."""
+    """The socket of a line that a thread reads; a `LineEnd` and an `Outlet`.
+
+    `on_abort` runs on the event loop.
+    """
 
     def __init__(
         self, line: ServedLine, line_socket: LineSocket, on_abort: Callable[["ThreadLine"], None]
@@ -59,6 +62,8 @@ class ThreadLine:
         self.socket: Final = line_socket
         self._on_abort = on_abort
         self._is_aborted = False
+        self.progress = 0
+        self.end_over_budget: Final = line.close
         line.end = self
 
     @property
@@ -134,6 +139,7 @@ class ThreadLine:
         """See `LineEnd`."""
         if self.socket.unsent_bytes:
             self.line.loop.remove_writer(self.socket.descriptor)
+        self.line.budget.forget(self)
         self._is_aborted = True
         self.socket.shut_down()
         self._on_abort(self)
@@ -146,6 +152,8 @@ class ThreadLine:
                 self.line.loop.remove_writer(self.socket.descriptor)
             else:
                 self.line.loop.add_writer(self.socket.descriptor, self._send_rest)
+        self.progress += 1
+        self.line.budget.note(self)
 
 
 class SharedReader:

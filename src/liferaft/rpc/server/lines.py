@@ -103,6 +103,8 @@ class ServedLine:
 
     def __init__(self, main: RpcProtocol, dispatcher: ObjectDispatcher, table: "LineTable") -> None:
         assert main.session is not None
+        assert main.budget is not None
+        self.budget: Final = main.budget
         self.name: Final = new_line_name()
         self.main: Final = main
         self.dispatcher: Final = dispatcher
@@ -115,11 +117,6 @@ class ServedLine:
         self.refused_number: int | None = None
         self._session_id = main.session
         self._table = table
-
-    @property
-    def reply_bytes(self) -> int:
-        """The memory of the last reply. The stored one and the unsent one are the same object."""
-        return max(len(self.last.reply), self.end.unsent_bytes)
 
     # Methods for the event loop, and for the thread that reads the line.
 
@@ -190,6 +187,8 @@ class ServedLine:
                 # A claim that arrives at the limit is not counted yet. It takes the line's place.
                 assert isinstance(request, ReceivedCall)
                 request.protocol.in_flight[request.call.number] = None
+        if action is Action.REPLY and self.end.unsent_bytes:
+            self.close()  # The client has stopped reading this copy, which would fill the budget.
         if action is Action.REPLY and number == self.refused_number:
             # A client that has repeated its claim repeats it after each refusal. So the session
             # must not store this one, or the call would wait until its deadline.
@@ -297,22 +296,29 @@ class LineTable:
         """Drop the replies that exceed a limit: first the oldest of the client that has the most.
 
         A client does not acknowledge a reply on a line, so a reply on its way is also the stored
-        one. Like the write buffers of connections, such replies may take a few large frames.
+        one. Such replies may take a few large frames. One that has not left yet is never dropped,
+        because it counts in the `UnsentBudget` instead.
         """
-        now = asyncio.get_running_loop().time()
+        sent_after = asyncio.get_running_loop().time() - IN_TRANSIT_FOR
         lines = [*self.open.values(), *self._ended.values()]
         held_bytes = Counter[bytes | None]()
         for line in lines:
-            held_bytes[line.main.session] += line.reply_bytes
-        lines.sort(key=lambda line: (line.end.unsent_bytes > 0, line.active_at), reverse=True)
-        lines.sort(key=lambda line: held_bytes[line.main.session])
+            held_bytes[line.main.session] += len(line.last.reply)
+
+        def rank(line: ServedLine) -> tuple[int, float]:
+            # The newest reply is the one that a claim may cross, even if it is the largest.
+            allowed_bytes = FRAME_BYTES_MAX if line.active_at > sent_after else 0
+            return max(held_bytes[line.main.session], allowed_bytes), -line.active_at
+
         kept_bytes = Counter[object]()
-        for line in lines:
+        for line in sorted(lines, key=rank):
             dispatcher = line.dispatcher
             memory = dispatcher.memory
             limits: dict[object, int]
             with line.mutex:
-                if line.end.unsent_bytes or now - line.active_at < IN_TRANSIT_FOR:
+                if line.end.unsent_bytes:
+                    continue
+                if line.active_at > sent_after:
                     frame_bytes_max = max(line.main.frame_bytes_max, FRAME_BYTES_MAX)
                     limits = {"in transit": LARGE_FRAMES_MAX * frame_bytes_max}
                 else:
@@ -320,13 +326,11 @@ class LineTable:
                         dispatcher: memory.reply_bytes_max - dispatcher.stored_reply_bytes,
                         (dispatcher, line.main.session): memory.session_reply_bytes_max,
                     }
-                size_bytes = line.reply_bytes
+                size_bytes = len(line.last.reply)
                 if all(kept_bytes[key] + size_bytes <= limit for key, limit in limits.items()):
                     kept_bytes.update(dict.fromkeys(limits, size_bytes))
-                    continue
-                line.last.drop_reply()
-                if line.end.unsent_bytes:
-                    line.close()
+                else:
+                    line.last.drop_reply()
 
     def note_ended(self, line: ServedLine) -> bool:
         """Record that a line has ended, and return whether it was open."""

@@ -363,6 +363,7 @@ class ServedConnection:
         line_name = new_line_name()
         line.session = line_name.encode()
         line.main = self._protocol
+        line.budget = self._protocol.budget
         line.bind(name, dispatcher)
         return line_name
 
@@ -422,6 +423,8 @@ class ServedConnection:
             epoch = self._server.bound(self, session, dispatcher)
             if is_reserved:
                 self.transport.prefer()
+            if not name.startswith("_") and isinstance(self.transport, StreamTransport):
+                self._protocol.budget = self.transport.budget
             is_durable = dispatcher.is_durable
             cluster = ""
             if is_durable:

@@ -21,8 +21,9 @@ Limits for the peer:
 - A server stops reading from a client that does not read its replies. If the client reads more
   slowly than that rate, the connection is closed. A client keeps reading even if its own write
   buffer is full, because the connection would deadlock if both ends stopped reading.
-- All connections of one listener share a memory limit (`fairness.Budget`). Those without access
-  (`restrict`) share a smaller one, so that they cannot displace the others.
+- All connections of one listener share a memory limit for incomplete frames (`fairness.Budget`),
+  and one for unsent replies (`unsent`). Those without access (`restrict`) share a smaller limit for
+  incomplete frames, so that they cannot displace the others.
 - After `close`, a peer that reads nothing cannot keep the socket open.
 
 `connection_closed` is called once, as the last callback, and never from inside a method of the
@@ -58,6 +59,7 @@ from liferaft.rpc.transport.line_socket import LineSocket
 from liferaft.rpc.transport.tls import Certificate, certificate_of
 from liferaft.rpc.transport.tls_session import RECORD_BYTES_MAX
 from liferaft.rpc.transport.tls_stream import Handshakes, TlsStream
+from liferaft.rpc.transport.unsent import UnsentBudget
 
 FRAME_TIMEOUT = 10.0
 """Seconds by which a frame may fall behind `KEPT_BYTES_PER_SECOND`. The same timeout applies to a
@@ -124,12 +126,7 @@ class StreamShares:
         # so that faster senders can complete their frames.
         self.receiving = _receiving_budget(bytes_max)
         self.restricted = _receiving_budget(RESTRICTED_BYTES_MAX)
-        # If unsent data exceeds the budget, close the connection with the most unsent bytes first.
-        self.sending: Budget[StreamTransport] = Budget(
-            bytes_max,
-            measure=lambda transport: transport.unsent_bytes,
-            priority=lambda transport: -transport.unsent_bytes,
-        )
+        self.sending = UnsentBudget(bytes_max)
 
     def allow(self, frame_bytes_max: int) -> None:
         """Make the budgets fit another size of frames."""
@@ -168,6 +165,7 @@ class StreamTransport(asyncio.Protocol):
         self._describe = describe
         self._accept = accept
         self._shares = shares or StreamShares()
+        self.budget = self._shares.sending
         self._splitter = FrameSplitter(FRAME_BYTES_MAX)
         self._stream: asyncio.Transport
         self._socket_closed: Callable[[], None] | None = None
@@ -226,6 +224,11 @@ class StreamTransport(asyncio.Protocol):
         """Bytes that wait in the write buffer because the peer has not accepted them yet."""
         return 0 if self._lost.is_set() else self._stream.get_write_buffer_size()
 
+    @property
+    def progress(self) -> int:
+        """The bytes that have left this process."""
+        return self._written_bytes - self._stream.get_write_buffer_size()
+
     def end_over_budget(self) -> None:
         """Close the connection to free its memory; see `fairness.Holder`."""
         self._fail("closed to free memory, because all connections together exceeded their limit")
@@ -264,7 +267,8 @@ class StreamTransport(asyncio.Protocol):
             if not outgoing:
                 self._loop.call_soon(self.flush)
             outgoing += (header, *frame.buffers)
-        if is_urgent or len(outgoing) >= self._buffers_max:
+        # A large frame gets its own write anyway, and the budget must see it before the next query.
+        if is_urgent or length > JOINED_BYTES_MAX or len(outgoing) >= self._buffers_max:
             self.flush()
 
     def replace_receiver(self, receiver: Receiver) -> None:
@@ -612,7 +616,7 @@ class StreamTransport(asyncio.Protocol):
 
     def _progress(self) -> tuple[int, int]:
         """Return how many bytes have left this process, and how often it has received some."""
-        return self._written_bytes - self._stream.get_write_buffer_size(), self._read_count
+        return self.progress, self._read_count
 
     def _watch_sending(self) -> None:
         """Close the connection if the peer neither accepts nor sends data for too long."""
