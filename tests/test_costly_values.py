@@ -25,7 +25,6 @@ from liferaft.recipes.helpers.values import Values
 from liferaft.recipes.job_json import JSON_MARK
 from liferaft.recipes.queue import JobQueue
 from liferaft.replicated.hosted_object import ReplicatedObject
-from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.rpc.wire.codec import ArgumentsCodec, decode_frame, encode
 from liferaft.rpc.wire.frames import CHUNK_ITEMS_MAX, Chunk
@@ -215,33 +214,56 @@ def test_a_node_refuses_it_before_the_log():
 class Order:
     total: Decimal
     note: str
-    wanted_at: float
+    expected: tuple[float, float] | None
     placed_at: float = field(default_factory=liferaft.monotonic)
+    placed_wall: float = field(default_factory=liferaft.now)
 
     def __post_init__(self) -> None:
-        if self.wanted_at > self.placed_at:
-            raise ValueError("the order is from the future")
+        if self.expected and abs(self.expected[0] - self.placed_at) > 0.5:
+            raise ValueError("another log time")
+        if self.expected and abs(self.expected[1] - self.placed_wall) > 0.5:
+            raise ValueError("another wall time")
 
 
 class Orders:
-    def add(self, order: Order) -> float:
-        return order.placed_at
+    def add(self, order: Order) -> tuple[float, float]:
+        return order.placed_at, order.placed_wall
 
 
 @pytest.mark.parametrize("note", ["tea", "see commit 3e451ab"])
-def test_the_check_gives_a_hook_the_log_time_whatever_the_text_of_the_arguments(note):
-    older = make_dataclass("Order", [("total", Decimal), ("note", str), ("wanted_at", float)])
+def test_the_check_gives_a_hook_the_clocks_of_a_command_whatever_its_text(note):
+    fields = {"total": Decimal, "note": str, "expected": tuple[float, float] | None}
+    older = make_dataclass("Order", fields.items())
 
     class OlderOrders:
-        def add(self, order: older) -> float: ...
+        def add(self, order: older) -> tuple[float, float]: ...
 
     with SimulatedCluster(Orders, size=1) as cluster:
         stub = cluster.stub(OlderOrders)
-        cluster.run(stub.add(older(Decimal(1), note, 0.0)))
-        cluster.sleep(1)
-        earlier = cluster.run(stub.add(older(Decimal(1), note, 0.0)))
+        log_time, wall = cluster.run(stub.add(older(Decimal(1), note, None)))
+        cluster.sleep(3)
 
-        assert 0 < earlier <= cluster.run(stub.add(older(Decimal(1), note, earlier)))
+        assert cluster.run(stub.add(older(Decimal(1), note, (log_time + 3, wall + 3))))
+
+
+def test_the_check_gives_a_hook_the_times_of_the_manual_clock():
+    seen = []
+
+    @dataclass
+    class Stamp:
+        total: Decimal
+
+        def __post_init__(self) -> None:
+            seen.append((liferaft.monotonic(), liferaft.now()))
+
+    class Stamps:
+        def add(self, stamp: Stamp) -> None: ...
+
+    clock = ManualClock(Stamps(), start_wall=1000)
+    clock.advance(5)
+    clock.stub.add(Stamp(Decimal(1)))
+
+    assert (5, 1005) in seen
 
 
 class Prices(pydantic.BaseModel, extra="allow"):
@@ -277,7 +299,7 @@ class Shop:
 
 def check_command(method, argument):
     data = msgspec.Raw(encode([argument]))
-    ReplicatedObject("Shop", Shop()).check_new_command(method, data, LogTime())
+    ReplicatedObject("Shop", Shop()).check_new_command(method, data, (0, 0.0))
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,6 @@ from liferaft.http import Gateway
 from liferaft.recipes.helpers.values import Values
 from liferaft.recipes.job_json import JSON_MARK
 from liferaft.replicated.hosted_object import ReplicatedObject
-from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.timers import Timers
 from liferaft.rpc.wire.codec import ArgumentsCodec
@@ -220,7 +219,7 @@ def test_a_codec_under_any_does_not_hide_a_name(monkeypatch: pytest.MonkeyPatch)
     data = msgspec.Raw(encode([[Ext(2, b"Box"), {"factory": NAME}]]))
 
     with pytest.raises(liferaft.InvalidArgument, match="would run code"):
-        node.check_new_command("note", data, LogTime())
+        node.check_new_command("note", data, (0, 0.0))
     with LocalActors(Notes), pytest.raises(liferaft.InvalidArgument, match="would run code"):
         liferaft.Actors(Notes)["one"].note(Box(Plugin(factory="json.dumps")))
 
@@ -264,6 +263,26 @@ def test_the_sender_of_a_one_way_call_is_refused() -> None:
         pytest.raises(liferaft.InvalidArgument, match="would run code"),
     ):
         stub.tell(Text(text=OWN_NAME))
+
+
+def test_a_sender_does_not_decode_the_values_of_other_codecs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class Sealed:
+        pass
+
+    def seal(_: Sealed) -> str:
+        return "sealed"
+
+    def unseal(_: str) -> Sealed:
+        raise PermissionError("only the receiver has the key")
+
+    for cls in list(CODECS):
+        monkeypatch.delitem(CODECS, cls)
+    monkeypatch.setitem(CODECS, Sealed, CustomCodec(Sealed, seal, unseal))
+    codec = ArgumentsCodec("note", ["data"], [Any])
+
+    codec.check_before_sending(codec.encode((Sealed(),)))
 
 
 WITHOUT_A_PRIVATE_NAME = """

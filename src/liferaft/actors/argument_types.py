@@ -73,7 +73,7 @@ def _change(name: str, old: TypeGraph, new: TypeGraph) -> str | None:
             continue  # The node was cut off, or is a member of an enum.
         before = old[old_node] or dict.fromkeys(_KINDS_LIKE_ANY, Kind())
         after = new[new_node] or dict.fromkeys(_KINDS_LIKE_ANY, Kind())
-        # While a union keeps its way of tagging, no tagged member can be read as another one.
+        # While a union keeps its way of tagging, the decoder refuses the tag of a lost member.
         tagging = set(map(_tagging_of, before.keys() & after.keys())) - {None}
         lost = sorted(e for e in before.keys() - after.keys() if _tagging_of(e) not in tagging)
         gained = sorted(e for e in after.keys() - before.keys() if _tagging_of(e) not in tagging)

@@ -56,7 +56,7 @@ class FakeRequest:
         self.call = Call(number, acked_below, "Counter", method, None, raw)
         self.session = session
         self.peer = "somebody"
-        self.protocol: Any = None
+        self.protocol: Any = Mock(budget=None)
         self.roles = EVERYTHING
         self.frame = encode(self.call)
         self.frame_bytes_max = FRAME_BYTES_MAX
@@ -71,6 +71,8 @@ class FakeRequest:
         else:
             assert isinstance(reply, Reply)
             self.answered.set_result(msgspec.msgpack.decode(reply.result))
+
+    answer_or_drop = answer
 
     def refuse(self, error: Refused) -> None:
         self.answered.set_result(error)

@@ -82,6 +82,13 @@ def now() -> float:
 
 
 class TestWriting:
+    async def test_a_large_frame_is_written_at_once(self) -> None:
+        transport = make_transport()
+        stream = FakeTransport(transport)
+        transport.send(frame := bytes(JOINED_BYTES_MAX + 1))
+
+        assert frame == stream.writes[-1]
+
     async def test_the_frames_of_one_loop_iteration_are_written_together(self) -> None:
         transport = make_transport()
         stream = FakeTransport(transport)

@@ -178,7 +178,7 @@ class WaitingQueries:
                 evaluation = _Evaluation(None, None, tuple(keys), self._work_clock() - began)
                 reply = self._add(request, evaluation, needs_leader=needs_leader)
         if reply is not None:
-            request.answer_query(reply)
+            request.answer_or_drop(reply)
         return reply
 
     def _add(
@@ -381,7 +381,7 @@ class WaitingQueries:
         self._remove(waiter)
         request = waiter.request
         if reply is not None:
-            request.answer_query(renumbered(reply, request.call.number))
+            request.answer_or_drop(renumbered(reply, request.call.number))
             if is_poll(request.call):
                 request.flush()  # A client has one poll, so no further reply would join this one.
         elif (leader := self._driver.core.leader) is None or self._is_cut_off():

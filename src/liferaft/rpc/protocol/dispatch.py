@@ -135,10 +135,10 @@ class Request(Protocol):
     def answer(self, frame: CallFrame) -> None:
         """Send an encoded `Reply` or `Failure` with this call's number."""
 
-    def answer_query(self, frame: CallFrame) -> None:
-        """Answer a call that may run again, unless its reply would add much to a full budget.
+    def answer_or_drop(self, frame: CallFrame) -> None:
+        """Send a reply, unless it would add much to a full budget.
 
-        The client then repeats the call, as it does after a lost reply.
+        The client then repeats the call, so the reply must be stored, or be that of a query.
         """
 
     def refuse(self, error: Refused) -> None:

@@ -62,7 +62,6 @@ class ThreadLine:
         self.socket: Final = line_socket
         self._on_abort = on_abort
         self._is_aborted = False
-        self.progress = 0
         self.end_over_budget: Final = line.close
         line.end = self
 
@@ -152,7 +151,6 @@ class ThreadLine:
                 self.line.loop.remove_writer(self.socket.descriptor)
             else:
                 self.line.loop.add_writer(self.socket.descriptor, self._send_rest)
-        self.progress += 1
         self.line.budget.note(self)
 
 

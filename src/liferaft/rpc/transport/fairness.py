@@ -187,7 +187,7 @@ class Budget(Generic[HolderT]):
         self.bytes_max = bytes_max
         self._measure = measure
         self._priority = priority
-        self.holders: Final[dict[HolderT, int]] = {}
+        self.held_bytes: Final[dict[HolderT, int]] = {}
         """The bytes of each holder that had some when it was last measured."""
         self.total_bytes = 0
         """The total bytes of all holders when last measured; the holders may use less by now."""
@@ -198,22 +198,22 @@ class Budget(Generic[HolderT]):
         if self.total_bytes > self.bytes_max:
             self.measure_all()
         while self.total_bytes > self.bytes_max:
-            least = min(self.holders, key=self._priority)
+            least = min(self.held_bytes, key=self._priority)
             self.forget(least)
             least.end_over_budget()
 
     def measure_all(self) -> None:
         """Bring `total_bytes` up to date."""
-        for each in list(self.holders):
+        for each in list(self.held_bytes):
             self._measure_again(each)
 
     def forget(self, holder: HolderT) -> None:
         """Remove a holder that has ended."""
-        self.total_bytes -= self.holders.pop(holder, 0)
+        self.total_bytes -= self.held_bytes.pop(holder, 0)
 
     def _measure_again(self, holder: HolderT) -> None:
         self.forget(holder)
         held_bytes = self._measure(holder)
         if held_bytes:
-            self.holders[holder] = held_bytes
+            self.held_bytes[holder] = held_bytes
             self.total_bytes += held_bytes

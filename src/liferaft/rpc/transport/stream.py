@@ -224,11 +224,6 @@ class StreamTransport(asyncio.Protocol):
         """Bytes that wait in the write buffer because the peer has not accepted them yet."""
         return 0 if self._lost.is_set() else self._stream.get_write_buffer_size()
 
-    @property
-    def progress(self) -> int:
-        """The bytes that have left this process."""
-        return self._written_bytes - self._stream.get_write_buffer_size()
-
     def end_over_budget(self) -> None:
         """Close the connection to free its memory; see `fairness.Holder`."""
         self._fail("closed to free memory, because all connections together exceeded their limit")
@@ -616,7 +611,7 @@ class StreamTransport(asyncio.Protocol):
 
     def _progress(self) -> tuple[int, int]:
         """Return how many bytes have left this process, and how often it has received some."""
-        return self.progress, self._read_count
+        return self._written_bytes - self._stream.get_write_buffer_size(), self._read_count
 
     def _watch_sending(self) -> None:
         """Close the connection if the peer neither accepts nor sends data for too long."""
