@@ -66,7 +66,7 @@ def test_a_large_frame_leaves_in_parts_without_blocking(pair: Pair, has_buffers:
     whole = encode(Reply(1, LARGE))
     assert not line.send(encode_reply(1, LARGE) if has_buffers else whole)
     assert not line.flush(0)
-    assert len(whole) == line.unsent_bytes
+    assert 0 < line.unsent_bytes < len(whole)
     splitter = FrameSplitter(len(whole))
     while not (frames := splitter.feed(there.recv(2**20))):
         line.send_rest()

@@ -1,7 +1,8 @@
-"""A full budget for unsent replies holds back the calls with large replies, and fails none."""
+"""A full budget for unsent replies stops the calls with large replies, and fails none that ran."""
 
 import asyncio
 import socket
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -9,45 +10,70 @@ import msgspec
 import pytest
 
 import liferaft
+from liferaft.interceptors import retry
 from liferaft.node.local_cluster import free_addresses
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT
+from liferaft.rpc.transport import unsent
 from liferaft.rpc.transport.unsent import (
     CHECK_INTERVAL,
     LARGE_REPLY_BYTES,
-    STUCK_CHECKS,
+    STALL_CHECKS,
     UnsentBudget,
 )
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
-from tests.rpc.lines import SECURITY, TIMEOUT, USER, ConcurrentTally, Peer, Tally, until
+from tests.rpc.lines import SECURITY, USER, ConcurrentTally, Peer, Tally, until
 
 LARGE = 16_000_000
 """More than the buffers of a connection take, and than the budget of these tests."""
-DISPATCHER = "liferaft.rpc.runtime.object_dispatcher"
+STALL = STALL_CHECKS * CHECK_INTERVAL
+
+IN_VIRTUAL_TIME = pytest.mark.looptime(noop_cycles=0)
+ON_LINES = pytest.mark.parametrize("is_on_line", [False, True], ids=["main", "line"])
 
 
-# The budget alone, in virtual time.
+# The budget alone.
 
 
 class Outlet:
     def __init__(self, budget, unsent_bytes):
         self.unsent_bytes = unsent_bytes
+        self.is_closed = False
         budget.note(self)
 
+    def end_over_budget(self):
+        self.is_closed = True
+        self.unsent_bytes = 0
 
-@pytest.mark.looptime(noop_cycles=0)
-async def test_a_budget_that_stays_full_is_logged_once_until_it_has_room(caplog):
+
+@IN_VIRTUAL_TIME
+async def test_connections_that_read_nothing_are_closed_until_there_is_room(caplog):
     budget = UnsentBudget(100)
-    slow = Outlet(budget, 200)
-    await asyncio.sleep(3 * STUCK_CHECKS * CHECK_INTERVAL)
+    slow, stalled, spared = Outlet(budget, 50), Outlet(budget, 60), Outlet(budget, 10)
+
+    for _ in range(4):
+        assert not stalled.is_closed
+        await asyncio.sleep(0.3 * STALL)
+        slow.unsent_bytes -= 1
+
+    assert [False, True, False] == [each.is_closed for each in (slow, stalled, spared)]
+    assert not budget.is_full
     assert 1 == len(caplog.records)
 
-    slow.unsent_bytes = 90
-    await asyncio.sleep(2 * CHECK_INTERVAL)
-    assert (False, 0) == (budget.is_full, budget.full_checks)
+
+@IN_VIRTUAL_TIME
+async def test_a_later_reply_of_the_same_size_is_not_taken_for_a_stall():
+    budget = UnsentBudget(100)
+    outlet = Outlet(budget, 0)
+    for size_bytes in 200, 0, 200:
+        outlet.unsent_bytes = size_bytes
+        budget.note(outlet)
+        await asyncio.sleep(0.6 * STALL)
+
+    assert not outlet.is_closed
 
 
-@pytest.mark.looptime(noop_cycles=0)
+@IN_VIRTUAL_TIME
 async def test_replies_that_were_read_long_ago_do_not_fill_the_budget():
     budget = UnsentBudget(100)
     Outlet(budget, 90).unsent_bytes = 0
@@ -56,16 +82,17 @@ async def test_replies_that_were_read_long_ago_do_not_fill_the_budget():
     assert not budget.is_full
 
 
-@pytest.mark.looptime(noop_cycles=0)
-async def test_a_reply_counts_before_it_reaches_its_connection():
+@IN_VIRTUAL_TIME
+async def test_a_reply_counts_once_and_before_it_reaches_its_connection():
     budget = UnsentBudget(100)
-    budget.expect("read", 60)
+    Outlet(budget, 60)
+    budget.expect(60)
     assert not budget.is_full
-    budget.expect("read", 60)
+    budget.expect(60)
     assert budget.is_full
 
     await asyncio.sleep(2 * CHECK_INTERVAL)
-    budget.expect("read", 60)
+    budget.expect(60)
     assert not budget.is_full
 
 
@@ -76,204 +103,209 @@ async def test_a_reply_counts_before_it_reaches_its_connection():
 def small_budget(monkeypatch):
     fixed = property(lambda _: LARGE // 2, lambda *_: None)
     monkeypatch.setattr(UnsentBudget, "bytes_max", fixed, raising=False)
-    monkeypatch.setattr(f"{DISPATCHER}.STUCK_CHECKS", 10**9)
+    monkeypatch.setattr(unsent, "STALL_CHECKS", 10**9)
 
 
-def fill(scene, peer):
-    """Leave a reply unread, and return the budget. Treat each `add` like a large method."""
-    budget = scene.on_loop(lambda: next(iter(scene.server.connections.open)).transport.budget)
-    budget.large_methods.update(("add", "add_async", "add_as_stream", "add_with"))
-    peer.begin(1, "zeros", LARGE)
+def budget_of(scene):
+    return scene.on_loop(lambda: next(iter(scene.server.connections.open)).transport.budget)
+
+
+def dispatcher_of(scene):
+    return scene.server.objects.dispatchers["Tally"]
+
+
+def connect(scene, is_on_line=False):
+    return scene.line(scene.main()) if is_on_line else scene.main()
+
+
+def fill(scene, is_on_line=False):
+    """Return a client whose unread reply fills the budget."""
+    reader = connect(scene, is_on_line)
+    budget = budget_of(scene)
+    reader.begin(1, "zeros", LARGE)
     scene.until(lambda: budget._outlets.total_bytes > budget.bytes_max)
-    return budget
+    return reader
 
 
-def wait_until_held_back(scene):
-    workers = scene.server.objects.dispatchers["Tally"].workers
-    scene.until(lambda: any(each.must_wait() for each in workers.jobs))
-    budget = workers.jobs[-1].budget
-    checks = budget.full_checks
-    scene.until(lambda: budget.full_checks > checks + 2)
-
-
-WAYS_TO_RUN = pytest.mark.parametrize(
-    ("tally", "method", "threads"),
-    [
-        (Tally, "add", None),
-        (Tally, "add", 0),
-        (Tally, "add_async", None),
-        (ConcurrentTally, "add", None),
-        (ConcurrentTally, "add", 0),
-        (ConcurrentTally, "add_async", None),
-    ],
-)
-
-
-@WAYS_TO_RUN
-@pytest.mark.parametrize("is_on_lines", [False, True], ids=["main", "lines"])
-@pytest.mark.usefixtures("small_budget")
-def test_a_call_waits_until_a_reply_was_read(scene, tally, method, threads, is_on_lines):
-    scene.serve(tally(), threads=threads)
-    reader, caller = scene.main(), scene.main()
-    if is_on_lines:
-        reader, caller = scene.line(reader), scene.line(caller)
-    fill(scene, reader)
-
-    caller.begin(1, method, 5)
-    wait_until_held_back(scene)
-    assert [] == scene.tally.numbers
-
+def empty(scene, reader):
     assert LARGE == len(reader.result())
-    assert 1 == caller.result()
+    budget = budget_of(scene)
+    scene.until(lambda: not budget.is_full)
 
 
-@WAYS_TO_RUN
-@pytest.mark.parametrize("cause", ["DeadlineExceeded", "PermissionDenied"])
+@pytest.mark.parametrize("tally", [Tally, ConcurrentTally])
+@pytest.mark.parametrize(("method", "threads"), [("add", None), ("add", 0), ("add_async", None)])
+@ON_LINES
 @pytest.mark.usefixtures("small_budget")
-def test_a_call_that_ends_while_it_waits_never_runs(scene, tally, method, threads, cause):
+def test_a_full_budget_refuses_a_call_before_it_runs(
+    scene, tally, method, threads, is_on_line, caplog
+):
     scene.serve(tally(), threads=threads)
-    reader, caller = scene.main(), scene.main()
-    fill(scene, reader)
-    caller.begin(1, method, 5)
-    wait_until_held_back(scene)
-
-    dispatcher = scene.server.objects.dispatchers["Tally"]
-    if cause == "DeadlineExceeded":
-        caller.send(wire.Cancel(1))
-    else:
-        dispatcher.workers.jobs[0].request.protocol.may_still_call = lambda _: False
-        scene.on_loop(dispatcher.drop_calls_without_access)
-
-    assert cause == caller.result()
-    assert [] == scene.tally.numbers
-
-
-@pytest.mark.usefixtures("small_budget")
-def test_a_concurrent_stream_that_waits_is_dropped_with_its_access(scene):
-    scene.serve(ConcurrentTally())
-    reader, caller = scene.main(), scene.main()
-    fill(scene, reader)
-    caller.begin(1, "add_as_stream", 5)
-    wait_until_held_back(scene)
-
-    dispatcher = scene.server.objects.dispatchers["Tally"]
-    dispatcher.workers.jobs[0].request.protocol.may_still_call = lambda _: False
-    scene.on_loop(dispatcher.drop_calls_without_access)
-
-    assert "PermissionDenied" == caller.result()
-
-
-@pytest.mark.parametrize("threads", [None, 0])
-@pytest.mark.usefixtures("small_budget")
-def test_a_call_that_has_begun_does_not_count_as_waiting(scene, threads):
-    scene.serve(tally := Tally(), threads=threads)
-    caller = scene.main()
-    workers = scene.server.objects.dispatchers["Tally"].workers
-    tally.action = lambda: int(workers.jobs[0].budget is None)
-
-    assert 1 == caller.call(1, "act")
-
-
-@WAYS_TO_RUN
-@pytest.mark.parametrize("is_on_line", [False, True], ids=["main", "line"])
-@pytest.mark.usefixtures("small_budget")
-def test_a_stuck_budget_refuses_a_call_before_it_runs(scene, tally, method, threads, is_on_line):
-    scene.serve(tally(), threads=threads)
-    reader, caller = scene.main(), scene.main()
-    caller = scene.line(caller) if is_on_line else caller
-    fill(scene, reader)
-    scene.patch.setattr(f"{DISPATCHER}.STUCK_CHECKS", 2)
+    dispatcher_of(scene).large_methods.add(method)
+    caller = connect(scene, is_on_line)
+    reader = fill(scene, is_on_line)
 
     assert "Overloaded" == caller.call(1, method, 5)
-    assert LARGE == len(reader.result())
+    empty(scene, reader)
     assert 1 == caller.call(2, method, 6)
+    assert [] == caplog.records
 
 
 @SECURITY
-@pytest.mark.parametrize("is_on_line", [False, True], ids=["main", "line"])
+@ON_LINES
 @pytest.mark.usefixtures("small_budget")
-def test_a_slow_reader_delays_no_method_with_small_replies(scene, is_on_line):
+def test_a_slow_reader_stops_only_the_method_with_large_replies(scene, is_on_line):
     scene.serve()
-    reader, caller = scene.main(), scene.main()
-    budget = fill(scene, reader := scene.line(reader) if is_on_line else reader)
+    caller = connect(scene)
+    reader = fill(scene, is_on_line)
 
-    assert 0 == caller.call(1, "swap", 5)
-    assert budget.is_full
-    assert LARGE == len(reader.result())
+    assert "Overloaded" == caller.call(1, "zeros", LARGE)
+    assert 1 == caller.call(2, "add", 5)
+    empty(scene, reader)
+
+
+class Sums:
+    def __init__(self, scene):
+        self.scene = scene
+
+    def zeros(self, count: int) -> int:
+        return count
+
+    def total(self, numbers: Iterator[int]) -> int:
+        return sum(numbers)
+
+    def later(self) -> int:
+        budget_of(self.scene).is_full = True
+        return asyncio.sleep(0, 7)
+
+
+@pytest.fixture
+def sums(scene, small_budget):
+    scene.serve()
+    scene.callee.host(Sums(scene), name="Sums")
+    scene.server.objects.dispatchers["Sums"].large_methods.update(["total", "later"])
+    with liferaft.connect(Sums, scene.callee.address, name="Sums", token=USER) as stub:
+        yield stub
+
+
+def test_a_method_of_another_object_may_have_the_same_name(scene, sums):
+    fill(scene)
+
+    assert 5 == sums.zeros(5)
+
+
+def test_a_call_with_an_upload_is_not_refused(scene, sums):
+    fill(scene)
+
+    assert 6 == sums.total(iter([1, 2, 3]))
+
+
+def test_a_method_that_has_returned_an_awaitable_is_not_refused(sums):
+    assert 7 == sums.later()
 
 
 @pytest.mark.usefixtures("small_budget")
-def test_small_replies_wait_if_their_own_client_does_not_read(scene):
+def test_small_replies_stop_if_their_own_client_does_not_read(scene):
     scene.serve(tally := Tally())
-    reader = scene.main()
-    reader.begin(1, "hold", 1)
-    reader.begin(2, "zeros", LARGE)
-    reader.begin(3, "hold", 2)
+    reader = connect(scene)
+    (served,) = scene.server.connections.open
+    reader.call(1, "add", 1)
+    reader.begin(2, "hold", 2)
+    reader.begin(3, "zeros", LARGE)
     reader.begin(4, "add", 3)
     reader.ping()
-    (served,) = scene.server.connections.open
-    tally.numbers = Pausing(scene, served)
+    jobs = dispatcher_of(scene).workers.jobs
+    check_room = type(jobs[-1]).check_room
+
+    def check_when_paused(job):
+        if job is jobs[-1]:
+            scene.until(lambda: served.is_paused)
+        check_room(job)
+
+    scene.patch.setattr(type(jobs[-1]), "check_room", check_when_paused)
     tally.gate.set()
+    scene.until(lambda: not dispatcher_of(scene).workers.jobs)
 
-    wait_until_held_back(scene)
-    assert 3 not in tally.numbers
-
-
-class Pausing(list):
-    """Lets a call continue when the server has noticed that its client does not read."""
-
-    def __init__(self, scene, served):
-        self._wait = lambda: scene.until(lambda: served.is_paused)
-
-    def append(self, number):
-        if number == 2:
-            self._wait()
-        super().append(number)
+    assert [1, 2] == tally.numbers
 
 
+@pytest.mark.parametrize(("size", "is_paused"), [(2 * LARGE_REPLY_BYTES, False), (1, True)])
 @pytest.mark.usefixtures("small_budget")
-def test_a_full_budget_gets_no_copy_of_a_stored_reply(scene):
+def test_a_full_budget_gets_no_copy_of_a_stored_reply(scene, size, is_paused):
     scene.serve()
-    reader, caller = scene.main(), scene.main()
-    caller.call(1, "zeros", 2 * LARGE_REPLY_BYTES)
-    fill(scene, reader)
+    caller = connect(scene)
+    (served,) = scene.server.connections.open
+    caller.call(1, "zeros", size)
+    reader = fill(scene)
+    scene.on_loop(served.sending_paused if is_paused else int)
 
     caller.begin(1, "zeros", 0)
     caller.ping()
-    assert [{}] == [each._protocol.in_flight for each in scene.server.connections.open][1:]
-    reader.result()
-    scene.until(lambda: not next(iter(scene.server.connections.open)).transport.budget.is_full)
-    assert 2 * LARGE_REPLY_BYTES == len(caller.call(1, "zeros", 0))
+    assert {} == served._protocol.in_flight
+    empty(scene, reader)
+    assert size == len(caller.call(1, "zeros", 0))
+
+
+@ON_LINES
+@pytest.mark.usefixtures("small_budget")
+def test_a_client_that_reads_nothing_does_not_keep_the_budget_full(scene, is_on_line):
+    scene.serve()
+    connect(scene)
+    reader = fill(scene, is_on_line)
+    budget = budget_of(scene)
+    scene.patch.setattr(unsent, "STALL_CHECKS", 2)
+    scene.until(lambda: not budget.is_full)
+
+    assert "closed" == reader.result()
+
+
+@ON_LINES
+@pytest.mark.usefixtures("small_budget")
+def test_a_reply_shrinks_while_it_is_read(scene, is_on_line):
+    scene.serve()
+    reader = fill(scene, is_on_line)
+    (outlet,) = budget_of(scene)._outlets.held_bytes
+
+    reader.socket.setblocking(True)
+    reader.socket.recv(LARGE // 4, socket.MSG_WAITALL)
+
+    assert scene.on_loop(lambda: outlet.unsent_bytes) < 0.8 * LARGE
 
 
 @pytest.mark.usefixtures("small_budget")
 def test_a_line_that_has_ended_leaves_the_budget(scene):
     scene.serve()
-    budget = fill(scene, scene.line(scene.main()))
+    fill(scene, is_on_line=True)
+    held_bytes = budget_of(scene)._outlets.held_bytes
 
-    assert {} == scene.on_loop(
-        lambda: scene.server.lines.close() or dict(budget._outlets.held_bytes)
-    )
+    assert {} == scene.on_loop(lambda: scene.server.lines.close() or dict(held_bytes))
 
 
 @pytest.mark.usefixtures("small_budget")
-def test_a_thread_begins_no_further_call_before_the_loop_has_seen_its_reply(scene):
+def test_a_thread_refuses_a_call_before_the_loop_has_seen_the_previous_reply(scene):
     scene.serve(tally := Tally())
-    reader, other = scene.main(), scene.main()
+    reader, other = connect(scene), connect(scene)
     other.begin(1, "hold", 1)
-    assert tally.begun.acquire(timeout=TIMEOUT)
+    other.ping()
     reader.begin(1, "zeros", LARGE)
     reader.ping()
     other.begin(2, "zeros", 1)
     other.ping()
-    waiting = scene.server.objects.dispatchers["Tally"].workers.jobs[-1]
+    last = dispatcher_of(scene).workers.jobs[-1]
 
-    def block_the_loop():
-        tally.gate.set()
-        until(lambda: waiting.must_wait() or waiting.is_started)
-        return waiting.is_started
+    scene.on_loop(lambda: tally.gate.set() or until(last.handle.done))
 
-    assert not scene.on_loop(block_the_loop)
+    assert [1, "Overloaded"] == [other.result(), other.result()]
+
+
+@pytest.mark.usefixtures("small_budget")
+def test_the_objects_of_liferaft_itself_have_no_budget(scene):
+    scene.serve()
+    peer = scene.peer()
+    peer.send(wire.Bind(DIRECTORY_OBJECT, {}, is_resumed=False))
+    assert isinstance(peer.receive(), wire.Bound)
+
+    assert [None] == [each._protocol.budget for each in scene.server.connections.open]
 
 
 FILE = bytes(LARGE)
@@ -292,11 +324,11 @@ class Files:
 @pytest.mark.usefixtures("small_budget")
 def test_many_clients_fetch_large_replies_at_once(method):
     """Together, these replies exceed the ceiling."""
+    options = {"timeout": 60, "interceptors": [retry(attempts=1000)]}
     with liferaft.serve(Files(), "127.0.0.1:0") as server, ExitStack() as stack:
-        stubs = [
-            stack.enter_context(liferaft.connect(Files, server.address, timeout=60))
-            for _ in range(10)
-        ]
+        stubs = [liferaft.connect(Files, server.address, **options) for _ in range(10)]
+        for stub in stubs:
+            stack.enter_context(stub)
         with ThreadPoolExecutor(len(stubs)) as threads:
             sizes = list(threads.map(lambda stub: len(getattr(stub, method)()), stubs))
 
@@ -364,13 +396,3 @@ def test_a_node_holds_back_only_the_large_replies_of_queries(tmp_path):
         for each in readers:
             each.socket.close()
         assert LARGE == len(archive.read(LARGE))
-
-
-@pytest.mark.usefixtures("small_budget")
-def test_the_objects_of_liferaft_itself_have_no_budget(scene):
-    scene.serve()
-    peer = scene.peer()
-    peer.send(wire.Bind(DIRECTORY_OBJECT, {}, is_resumed=False))
-    assert isinstance(peer.receive(), wire.Bound)
-
-    assert [None] == [each._protocol.budget for each in scene.server.connections.open]

@@ -84,7 +84,7 @@ class QueryQueue:
     def answer_again(self, request: Request) -> bool:
         """Answer the copy of a slow query with the kept reply; return whether there is one."""
         if kept := self._replies.get(_key_of(request)):
-            request.answer_or_drop(renumbered(kept, request.call.number))
+            request.answer(renumbered(kept, request.call.number))
         return kept is not None
 
     def run_work(self, work: Callable[[], None]) -> None:

@@ -51,7 +51,7 @@ class Sender(Protocol):
     """The connection's one-way calls that wait or run. Dispatchers keep this number."""
 
     budget: UnsentBudget | None
-    """The budget for which the connection's calls wait. Those between nodes have none."""
+    """The budget that limits the connection's calls. Those between nodes have none."""
 
     @property
     def table_methods(self) -> dict[object, set[str]]:

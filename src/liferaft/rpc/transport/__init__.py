@@ -19,7 +19,7 @@ does not know which transport is in use: a `Network` makes the connections, from
     line_socket  LineSocket: a connection that a thread uses without the event loop
     frames       the length prefix of a frame, and FrameSplitter
     fairness     FairScheduler and Budget: no client may take all time or memory of a server
-    unsent       UnsentBudget: holds calls back while clients have too many unread replies
+    unsent       UnsentBudget: stops large replies while clients have too many unread ones
     leaky        LeakySocket, LeakyNetwork: drop, delay, duplicate and reorder frames on purpose
     descriptors  the limit on open files; closing sockets in forked processes
 """

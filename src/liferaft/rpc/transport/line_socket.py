@@ -46,7 +46,7 @@ class LineSocket:
         self.has_more = False
         """Whether the last `receive` may have left data in the socket."""
         self.unsent_bytes = 0
-        """The size of the frame that has left only in part, or 0."""
+        """The rest of the frame that has left only in part, or 0."""
         # The bytes that the socket has not taken, and the pieces that are not encrypted yet.
         self._unsent: bytes | memoryview = b""
         self._pieces: deque[memoryview] = deque()
@@ -72,9 +72,8 @@ class LineSocket:
             data = header + frame
             if self._write(data if self._tls is None else self._tls.encrypt(data)):
                 return True
-            self.unsent_bytes = len(frame)
+            self.unsent_bytes = len(self._unsent)
             return False
-        self.unsent_bytes = len(frame)
         for buffer in (header, frame) if isinstance(frame, bytes) else (header, *frame.buffers):
             view = memoryview(buffer)
             self._pieces += (view[at : at + PIECE_BYTES] for at in range(0, len(view), PIECE_BYTES))
@@ -86,8 +85,7 @@ class LineSocket:
         while is_done and self._pieces:
             piece = self._pieces.popleft()
             is_done = self._write(piece if self._tls is None else self._tls.encrypt(piece))
-        if is_done:
-            self.unsent_bytes = 0
+        self.unsent_bytes = len(self._unsent) + sum(map(len, self._pieces))
         return is_done
 
     def flush(self, seconds: float) -> bool:

@@ -1,16 +1,14 @@
 """`UnsentBudget`: limits the memory of the replies that a server's clients have not read yet.
 
-To close a connection fails its calls, because a large reply is not stored. So a full budget holds
-back the calls that would add much to it, until the clients have read enough:
+To close a connection fails its calls, because a large reply is not stored. So a full budget stops
+the calls that would add much to it, until the clients have read enough:
 
-- A served object does not begin a method that has had a large reply (`Execution.must_wait`). If the
-  budget is *stuck*, it refuses the call, because a waiting call occupies the object.
+- A served object refuses a method that has had a large reply (`Execution.check_room`).
 - A node sends no large reply to a query, which its client repeats (`Request.answer_or_drop`). Its
   commands continue, because they renew leases.
 
 Other calls continue, so slow readers cannot stop a server. A connection is closed only if it reads
-nothing while the budget is stuck, or if the calls that were not held back exceed the budget by
-`CEILING_FACTOR`.
+nothing while the budget is full, or if the other calls exceed the budget by `CEILING_FACTOR`.
 """
 
 import asyncio
@@ -24,13 +22,9 @@ logger = logging.getLogger("liferaft.rpc")
 CHECK_INTERVAL: Final = 0.01
 """Seconds between two checks of a full budget."""
 
-STUCK_CHECKS: Final = 100
-"""A budget is stuck if this many checks in a row have found it full. That is at least a second, in
-which a fast network takes the largest reply. A pause of the server adds no checks."""
-
 STALL_CHECKS: Final = 1000
-"""The checks, at least 10 s, in which a client must read some data while the budget is stuck. The
-kernel reports that in large steps, so the client needs about 200 kbit/s."""
+"""The checks of a full budget, at least 10 s, in which a client must read some data. The kernel
+reports that in large steps, so it needs about 200 kbit/s. A pause of the server adds no checks."""
 
 CEILING_FACTOR: Final = 8
 
@@ -49,13 +43,12 @@ class Outlet(Holder, Protocol):
 
 
 class UnsentBudget:
-    """The budget of one listener. Any thread may read its attributes, and call `expect`."""
+    """The budget of one listener. Any thread may read `is_full`, and call `expect`."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         self.is_full = False
-        self.full_checks = 0
-        self.large_methods: Final[set[str]] = set()
+        self._full_checks = 0
         self._loop = asyncio.get_running_loop()
         self._outlets = Budget[Outlet](
             0, measure=lambda each: each.unsent_bytes, priority=lambda each: -each.unsent_bytes
@@ -72,14 +65,14 @@ class UnsentBudget:
         if self._outlets.total_bytes > self.bytes_max and not self.is_full:
             self._measure()
 
-    def expect(self, method: str, size_bytes: int) -> None:
-        """Count a large reply until the next check, by which it has reached its connection.
+    def expect(self, size_bytes: int) -> None:
+        """Count a large reply that has not reached its connection yet.
 
-        Otherwise a thread could run many further calls before the event loop sees their replies.
+        A thread can run many calls before the event loop sees their replies. So the budget is also
+        full if the replies between two checks exceed it.
         """
-        self.large_methods.add(method)
         self._expected_bytes += size_bytes
-        if self._outlets.total_bytes + self._expected_bytes > self.bytes_max:
+        if self._expected_bytes > self.bytes_max:
             self.is_full = True
         self._check_later()
 
@@ -98,13 +91,13 @@ class UnsentBudget:
         self._is_check_due = False
         self._expected_bytes = 0
         self._measure()
-        self.full_checks = self.full_checks + 1 if self.is_full else 0
-        if self.full_checks == STUCK_CHECKS:
-            logger.warning("%s, so further ones are held back (docs/reference/limits.md)", UNREAD)
-        if self.full_checks % STALL_CHECKS == STUCK_CHECKS:
-            self._close_stalled()
-        elif not self.is_full:
+        self._full_checks = self._full_checks + 1 if self.is_full else 0
+        if not self.is_full:
             self._unsent_before.clear()
+        elif self._full_checks % STALL_CHECKS == 1:
+            self._close_stalled()
+        elif self._full_checks % STALL_CHECKS == 0:
+            logger.warning("%s, so further ones are held back (docs/reference/limits.md)", UNREAD)
 
     def _close_stalled(self) -> None:
         """Make room by closing connections that have read nothing since the previous call."""
