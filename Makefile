@@ -10,9 +10,11 @@ GROUPS := test slow style bench docs fuzz
 # Unset it, or each of the many test processes would compile all modules again.
 export PYTHONDONTWRITEBYTECODE :=
 export DENO_NO_UPDATE_CHECK := 1
+# .ci/run installs these programs of the slow tests.
+export PATH := $(PATH):$(CURDIR)/.venv/kubernetes/bin:$(CURDIR)/.venv/actionlint/bin
 
 .NOTPARALLEL:
-.PHONY: help demo playground test test-macos test-slow test-windows lint lint-quick fix docs bench soak release-check setup clean
+.PHONY: help demo playground test test-macos test-slow test-all test-windows lint lint-quick fix docs bench soak release-check setup clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' Makefile
@@ -45,9 +47,12 @@ test-macos: $(VENV)/.test ## The types and the tests of `make test`, in an imita
 	  mkdir -p $$scratch/private/T && ln -s private/T $$scratch/T && ulimit -S -n 256 && \
 	  TMPDIR=$$scratch/T/ PYTHONPATH='$(CURDIR)/tests/macos' $(PYTEST) -n 2 -m 'not slow or sample' $(ARGS)
 
-# Many slow tests wait for real processes, so two cores need three workers to stay busy.
-test-slow: setup ## All other tests, with those of add-ons and tools; .ci/run lists the programs that they need
-	@$(PYTEST) -n 3 -m 'slow and not sample' $(ARGS)
+# Many slow tests wait for real processes, so two cores need four workers to stay busy.
+test-slow: setup ## The other tests of the first tier; .ci/run installs the programs that they need
+	@$(PYTEST) -n 4 -m 'slow and not sample and not second_tier' $(ARGS)
+
+test-all: setup $(VENV)/.oldest-pydantic ## Both tiers, also the tests of tests, tools, add-ons and the site: make test-all [ARGS=folder]
+	@$(PYTEST) -n 4 $(ARGS)
 
 test-windows: $(VENV)/.test ## The README, the demo and Ctrl-C with Windows' Python under Wine; needs Linux
 	@tests/windows/install $(VENV)/wine
@@ -112,6 +117,11 @@ $(VENV)/.all: pyproject.toml constraints.txt | $(BIN)/pip
 $(VENV)/.etcd: addons/etcd/pyproject.toml $(VENV)/.all
 	@echo 'Installing liferaft-etcd into $(VENV)'
 	@$(PIP) -e addons/etcd
+	@touch $@
+
+# It has no wheels for later versions of Python.
+$(VENV)/.oldest-pydantic: | $(VENV)/.all
+	@$(BIN)/python -m pip install -q --no-compile --upgrade --target $(VENV)/oldest-pydantic 'pydantic==2.11.0; python_version < "3.14"'
 	@touch $@
 
 # One file for each dependency group of pyproject.toml.

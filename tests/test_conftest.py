@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[1]
+SLOW = "slow and not sample and not second_tier"
 
 
 @pytest.mark.slow
@@ -54,18 +55,31 @@ def test_make_test_does_not_import_the_tests_of_an_add_on(tmp_path: Path) -> Non
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("folder", ["addons/shop/tests", "tests/tools"])
-def test_the_slow_tests_include_the_fast_ones_of_add_ons_and_tools(
-    folder: str, tmp_path: Path
+@pytest.mark.parametrize(("marks", "test"), [(SLOW, "kept"), ("second_tier", "plain")])
+def test_the_tests_of_add_ons_and_tools_are_in_the_second_tier_without_a_mark(
+    folder: str, marks: str, test: str, tmp_path: Path
 ) -> None:
-    done = collect(tmp_path, folder, "def test_it(): pass", "slow and not sample")
+    source = "import pytest\ndef test_plain(): pass\n@pytest.mark.first_tier\ndef test_kept(): pass"
 
-    assert f"{folder}/test_it.py::test_it" in done.stdout
+    done = collect(tmp_path, folder, source, marks)
+
+    assert [test] == re.findall(r"::test_(\w+)", done.stdout)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_make_test_leaves_out_the_second_tier(tmp_path: Path) -> None:
+    source = "import pytest\n@pytest.mark.second_tier\ndef test_it(): pass"
+
+    done = collect(tmp_path, "tests/rpc", source, "not slow or sample")
+
+    assert pytest.ExitCode.NO_TESTS_COLLECTED == done.returncode, done.stdout
 
 
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize(
-    ("marks", "seeds"), [("not slow or sample", ["0", "1"]), ("slow and not sample", ["2", "3"])]
+    ("marks", "seeds"), [("not slow or sample", ["0", "1"]), (SLOW, ["2", "3"])]
 )
 def test_the_later_seeds_of_a_test_are_slow(marks: str, seeds: list[str], tmp_path: Path) -> None:
     source = "import pytest\n@pytest.mark.parametrize('seed', range(4))\ndef test_it(seed): pass"
@@ -80,6 +94,6 @@ def test_the_later_seeds_of_a_test_are_slow(marks: str, seeds: list[str], tmp_pa
 def test_a_sample_that_neither_target_would_run_is_refused(tmp_path: Path) -> None:
     source = "import pytest\n@pytest.mark.sample\ndef test_it(): pass"
 
-    done = collect(tmp_path, "addons/shop/tests", source, "slow and not sample")
+    done = collect(tmp_path, "addons/shop/tests", source, SLOW)
 
     assert "remove the mark sample" in done.stderr

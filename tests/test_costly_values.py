@@ -183,6 +183,7 @@ class Book:
         return self.count
 
 
+@pytest.mark.slow
 def test_a_node_refuses_it_before_the_log():
     calls = [
         ("pay", HUGE),
@@ -373,6 +374,7 @@ def test_a_new_leader_does_not_refuse_a_command_that_an_older_release_has_logged
         assert cluster.run(pay_during_a_failover) == 2
 
 
+@pytest.mark.slow
 @costly
 def test_the_leader_refuses_a_forged_mail(value, reason):
     async def send():

@@ -20,7 +20,7 @@ defaults:
 
 jobs:
   all-tests:
-    name: Linux, all tests
+    name: Linux, first tier
     runs-on: ubuntu-latest
     timeout-minutes: 60
     # .ci/run installs Debian's packages, and its tests mount file systems and attach strace.
@@ -30,7 +30,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # tests/releases takes the code of 0.1.0 from git.
+          fetch-depth: 0 # tests/releases takes the code of each release from git.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -83,7 +83,7 @@ jobs:
         with:
           python-version: "3.15"
       - run: make demo test
-      - run: .venv/bin/python -m pytest -q -m processes tests/releases
+      - run: .venv/bin/python -m pytest -q -m 'processes and not second_tier' tests/releases --ignore tests/releases/test_old_examples.py
       - run: make release-check ARGS='--part wheel --python python3 --versions newest'
 
   windows:

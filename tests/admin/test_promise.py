@@ -80,6 +80,7 @@ def test_a_disk_is_named_before_it_is_full(cluster: SimulatedCluster) -> None:
     assert ("degraded", 0, [("disk_low", node)]) == verdict(cluster_status(cluster))
 
 
+@pytest.mark.slow
 def test_a_full_disk_is_named_after_an_election(cluster: SimulatedCluster) -> None:
     full, successor = followers(cluster)
     fill_disk(cluster, full)

@@ -10,6 +10,8 @@ from liferaft.errors import NoLeader
 from tests.age.__main__ import Pacer
 from tests.age.growth import read_samples
 
+pytestmark = pytest.mark.second_tier
+
 
 @pytest.mark.slow
 @pytest.mark.processes

@@ -41,7 +41,7 @@ def leaks_of_a_node(directory: Path, *edits: Edit) -> list[str]:
     return leaks_of(samples, 360)
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.processes
 @pytest.mark.linux("uses several loopback addresses")
 class TestARealNode:

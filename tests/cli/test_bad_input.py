@@ -89,6 +89,7 @@ def test_a_node_with_an_invalid_configuration(
     assert_one_line(liferaft("node", *words), 2, said)
 
 
+@pytest.mark.slow
 def test_a_node_whose_port_is_in_use(tmp_path: Path, taken_port: int) -> None:
     address = f"127.0.0.1:{taken_port}"
     options = {**NODE, "--peers": f"n1={address}", "--data": str(tmp_path)}

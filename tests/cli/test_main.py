@@ -86,6 +86,7 @@ def test_each_command_exists_and_has_help(name: str, capsys: pytest.CaptureFixtu
     assert f"Usage: liferaft {name}" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("words", ["--help", "certs token", "call {address} items"])
 def test_a_short_output_into_a_closed_pipe_causes_no_message(words: str) -> None:

@@ -25,6 +25,7 @@ def terms(cluster: SimulatedCluster) -> set[int]:
     return {core.current_term for core in cluster.world.cores().values()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value_bytes", [300_000, 3_000_000])
 def test_the_leader_stays_while_values_travel_for_seconds(value_bytes: int) -> None:
     """Heartbeats behind 3 MB would arrive three seconds late."""
@@ -45,6 +46,7 @@ def test_the_leader_stays_while_values_travel_for_seconds(value_bytes: int) -> N
         cluster.run(scene)
 
 
+@pytest.mark.slow
 def test_a_follower_that_was_away_gets_large_values_without_an_election() -> None:
     with SimulatedCluster(Dictionary, seed=4) as cluster:
 

@@ -73,6 +73,7 @@ def test_the_rules_change_after_the_last_member_and_a_replay_keeps_the_old_ones(
         assert (len(names), 2) == add(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.looptime(noop_cycles=0)
 @pytest.mark.parametrize("is_recovered", [False, True])
 async def test_the_old_release_refuses_the_data_of_a_single_node(is_recovered):

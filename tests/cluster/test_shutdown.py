@@ -10,6 +10,7 @@ from tests.cluster.harness import NodeCluster
 from tests.support.stubs import stub_of
 
 
+@pytest.mark.slow
 def test_a_node_that_was_stopped_before_the_bootstrap_can_bootstrap_its_cluster_later() -> None:
     with SimulatedCluster(KeyValue, seed=1) as cluster:
         world = cluster.world

@@ -154,6 +154,7 @@ async def test_a_stub_of_a_cluster_skips_a_served_object(site: Site) -> None:
         await assert_refused(stub)
 
 
+@pytest.mark.slow
 async def test_a_stub_follows_a_recovery_and_never_returns_to_the_lost_nodes(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -178,6 +179,7 @@ async def test_a_stub_follows_a_recovery_and_never_returns_to_the_lost_nodes(
     assert ["first"] == await (await site.stub(*THREE)).read()
 
 
+@pytest.mark.slow
 async def test_a_recovered_node_accepts_the_old_stubs_before_it_applies_its_log(site: Site) -> None:
     await site.start("old", "n1")
     await site.stub("n1")
@@ -188,6 +190,7 @@ async def test_a_recovered_node_accepts_the_old_stubs_before_it_applies_its_log(
     assert old in site.nodes["n1"].server.predecessors()
 
 
+@pytest.mark.slow
 async def test_a_balanced_stub_leaves_the_old_nodes_when_it_reaches_the_recovered_one(
     site: Site,
 ) -> None:
@@ -260,6 +263,7 @@ async def test_a_cluster_remembers_a_limited_number_of_predecessors(
     assert ["n1", "n2", "n3"] == await read_after_move(stubs["n3"])
 
 
+@pytest.mark.slow
 async def test_a_new_connection_moves_to_a_successor_without_an_error(site: Site) -> None:
     """Otherwise each forked child of an idle parent would fail its first call after a restore."""
     await site.start("old", "n1")

@@ -19,6 +19,8 @@ from tests.support.browser import open_page
 from tools import surface
 from tools.docs import api_reference, site
 
+pytestmark = pytest.mark.second_tier
+
 
 def test_the_api_reference_has_every_public_name_once() -> None:
     listed = [name for section in api_reference.sections() for name in section.names]

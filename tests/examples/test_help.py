@@ -15,6 +15,7 @@ def test_each_example_has_a_readme() -> None:
     assert all((program.parent / "README.md").exists() for program in PROGRAMS)
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.name)
 def test_help_prints_the_usage(program: Path) -> None:

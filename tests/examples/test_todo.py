@@ -133,6 +133,7 @@ def test_the_clients_use_the_bad_network(address: str, tmp_path: Path, command: 
     assert "incoming: 0.1 0.1 0.01" in result.stdout
 
 
+@pytest.mark.slow
 async def test_the_bad_network_returns_leaky_connections(address: str) -> None:
     network = runpy.run_path(f"{EXAMPLE}/network.py")["BadNetwork"]()
     connection = await network.connect(parse_address(address))
@@ -148,6 +149,7 @@ def test_the_server_can_be_stopped_as_soon_as_it_has_printed_its_address() -> No
     assert (0, "") == (result.returncode, result.stderr)
 
 
+@pytest.mark.slow
 def test_an_invalid_address_prints_one_line() -> None:
     result = run("client.py", "127.0.0.1", "list")
 

@@ -72,7 +72,7 @@ def test_known_inputs_need_bounded_memory(target: Target) -> None:
 
 
 @EACH_TARGET
-@pytest.mark.slow
+@pytest.mark.second_tier
 def test_mutations_of_known_inputs_break_no_parser(target: Target) -> None:
     known = st.sampled_from(inputs_of(target))
 

@@ -8,7 +8,7 @@ import pytest
 from tests.fuzz import run
 from tests.fuzz.target import join, pieces
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.second_tier
 
 
 @pytest.mark.processes

@@ -162,6 +162,7 @@ async def test_arguments_and_results_are_json(gateway: Gateway) -> None:
     assert [milk, again.json()] == items.json()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_remote", [False, True])
 async def test_a_class_without_annotations_is_hosted(gateway: Gateway, is_remote: bool) -> None:
     cls, network = module_of(PUMP).Pump, MemoryNetwork()
@@ -263,6 +264,7 @@ async def test_a_declared_exception_is_returned_with_its_name_and_fields(gateway
     )
 
 
+@pytest.mark.slow
 async def test_the_text_of_other_exceptions_is_not_returned(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -364,6 +366,7 @@ async def test_a_stream_is_closed_if_the_client_disconnects() -> None:
     app.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outer", [Starlette(routes=[]), FastAPI()])
 async def test_a_gateway_can_be_mounted_in_starlette_and_fastapi(
     outer: Any, gateway: Gateway

@@ -264,6 +264,7 @@ def test_an_actor_class_with_secrets_keeps_the_fingerprint_of_the_first_release(
     assert "82419ff2d0fe" == ActorClass(Member()).registration.code.fingerprint
 
 
+@pytest.mark.slow
 def test_a_text_that_looks_like_many_quotes_takes_linear_time():
     # With quadratic time, this would take a quarter of an hour.
     text = ", input_value=" * 70_000

@@ -8,7 +8,7 @@ import pytest
 
 from tests.mutation.mutant import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = [pytest.mark.second_tier, pytest.mark.processes]
 
 LIFT = """
 class Lift:

@@ -40,7 +40,7 @@ def test_the_edits_fit_the_source_and_the_named_tests_exist(name: str) -> None:
         assert [pytest_id(test) for test in mutant.tests] or mutant in SIMULATED
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.processes
 @pytest.mark.parametrize("name", [mutant.name for mutant in ALL if mutant.tests])
 def test_the_named_tests_fail_with_the_mutant(name: str, run_tests: RunTests) -> None:
@@ -52,7 +52,7 @@ def test_the_named_tests_fail_with_the_mutant(name: str, run_tests: RunTests) ->
         assert "from pytest-timeout" not in output
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.processes
 @pytest.mark.parametrize("part", range(PARTS))
 def test_the_named_tests_pass_if_the_edits_change_nothing(part: int, run_tests: RunTests) -> None:
@@ -65,7 +65,7 @@ def test_the_named_tests_pass_if_the_edits_change_nothing(part: int, run_tests: 
     assert pytest.ExitCode.OK == status, output
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.processes
 def test_a_misspelled_edit_does_not_count_as_detected(run_tests: RunTests) -> None:
     mutant = MUTANTS["commit_an_older_term_by_counting"]
@@ -76,7 +76,7 @@ def test_a_misspelled_edit_does_not_count_as_detected(run_tests: RunTests) -> No
     assert "InvalidMutant" in output
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.timeout(900)  # a search without a valid known seed
 @pytest.mark.parametrize("mutant", SIMULATED, ids=lambda mutant: mutant.name)
 def test_the_simulator_detects_the_mutant(mutant: Mutant) -> None:
@@ -86,7 +86,7 @@ def test_the_simulator_detects_the_mutant(mutant: Mutant) -> None:
         simulate(failure.seed, options_of(mutant))  # the next test does not cover this seed
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.parametrize(("seed", "options"), list(KNOWN_RUNS), ids=KNOWN_RUNS.values())
 def test_the_known_seeds_pass_without_mutants(seed: int, options: OwnOptions) -> None:
     """Otherwise the failures above could have another cause than the mutant."""

@@ -403,6 +403,7 @@ def test_nodes_with_very_different_terms_elect_a_leader() -> None:
     assert [[b"together"]] * 3 == [node.commands for node in cluster.nodes.values()]
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, NUMBER_MAX), st.floats(0, 0.5)), min_size=1, max_size=50))
 def test_the_term_increases_by_at_most_one_step_per_window(
     received: list[tuple[int, float]],

@@ -23,6 +23,7 @@ COMMITS = {
     "0.2.0": "ede20e3312e75ea67b43a4a5c571e45b34cd0324",
 }
 """The commit of each release, the oldest first."""
+*EARLIER, LATEST = COMMITS
 
 
 def extract_release(version, directory, *paths):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.releases.examples import check_example, examples_in, listed_breaks
-from tests.releases.installations import COMMITS, extract_release
+from tests.releases.installations import COMMITS, LATEST, ROOT, extract_release
 
 
 def tree_of(version):
@@ -22,7 +22,16 @@ TREES = {version: tree_of(version) for version in COMMITS}
 EXAMPLES = [(version, name) for version, tree in TREES.items() for name in examples_in(tree)]
 
 
-@pytest.mark.parametrize(("version", "name"), EXAMPLES)
+def with_its_tier(version, name):
+    """The first tier runs the present pages, and those of the latest release that differ."""
+    present = ROOT / name
+    is_same = present.exists() and present.read_bytes() == (TREES[version] / name).read_bytes()
+    marks = [pytest.mark.second_tier] if is_same or version != LATEST else []
+    return pytest.param(version, name, marks=marks)
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(("version", "name"), [with_its_tier(*each) for each in EXAMPLES])
 def test_an_example_of_a_release_works(version, name, tmp_path):
     breaks = [each for each in listed_breaks() if version in each.releases]
 

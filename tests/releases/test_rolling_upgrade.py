@@ -8,7 +8,7 @@ import liferaft
 from liferaft.node.local_cluster import free_addresses
 from liferaft.recipes import Store
 from tests.docs.pages import wait_until
-from tests.releases.installations import PRESENT, RUN_TIMEOUT, kill, stop
+from tests.releases.installations import EARLIER, LATEST, PRESENT, RUN_TIMEOUT, kill, stop
 from tests.support.running import output_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -147,6 +147,11 @@ class Polls:
         return f"import polls; polls.{function}(*{(self._address, *arguments)!r})"
 
 
+@pytest.mark.parametrize(
+    "old",
+    [*(pytest.param(each, marks=pytest.mark.second_tier) for each in EARLIER), LATEST],
+    indirect=True,
+)
 def test_nodes_are_upgraded_one_at_a_time_and_no_acknowledged_write_is_lost(old, tmp_path):
     with ExitStack() as stack:
         deployment = Deployment(stack, old, tmp_path)

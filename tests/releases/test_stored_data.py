@@ -10,7 +10,7 @@ import pytest
 
 from liferaft.node.local_cluster import free_addresses
 from tests.releases import stored_replies
-from tests.releases.installations import COMMITS, PRESENT, Installation, kill, stop
+from tests.releases.installations import COMMITS, EARLIER, PRESENT, Installation, kill, stop
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -86,7 +86,7 @@ async def test_the_snapshot_of_a_stopped_node_gives_the_same_state_and_replies(c
         PRESENT.run("resume.py", cluster.address, cluster.old.version)
 
 
-@pytest.mark.parametrize("old", list(COMMITS)[:-1], indirect=True)
+@pytest.mark.parametrize("old", EARLIER, indirect=True)
 async def test_a_log_that_each_later_release_has_continued_gives_the_same_state(cluster, installed):
     _, sessions = await cluster.write("write_values")
     versions = list(COMMITS)

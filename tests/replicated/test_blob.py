@@ -132,6 +132,7 @@ def test_blobs_are_found_at_any_depth() -> None:
     assert {a.id, b.id, c.id} == set(blobs_in(state))
 
 
+@pytest.mark.slow
 async def test_a_long_search_for_blobs_reports_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     files = Files()
     machine = ReplicatedMachine({"Files": files})

@@ -188,6 +188,7 @@ def test_an_orderly_change_of_the_leader_loses_at_most_an_election_timeout(chang
     assert after - before >= 4.0 - 0.3
 
 
+@pytest.mark.slow
 def test_a_short_lease_ends_although_each_leader_crashes_after_two_seconds() -> None:
     with SimulatedCluster({"lock": LeaseLock}, settings=Settings()) as cluster:
         cluster.run(stub_of(cluster, LeaseLock, "lock").acquire("ann", 8.0))

@@ -178,6 +178,7 @@ def test_a_closed_stub_raises_and_can_be_closed_again() -> None:
             todo.items()
 
 
+@pytest.mark.slow
 def test_connecting_without_a_server_raises_and_leaves_no_resources() -> None:
     with pytest.raises(liferaft.Unreachable, match=r"127\.0\.0\.1:1"):
         liferaft.connect(Todo, "127.0.0.1:1", timeout=0.2)

@@ -134,6 +134,7 @@ class Scene:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 @pytest.mark.usefixtures("one_chance")
 async def test_a_call_is_executed_at_most_once_and_its_outcome_is_reported_correctly(

@@ -19,6 +19,7 @@ def test_calls_keep_their_guarantees_while_lines_are_cut_and_servers_restart():
     assert [name for name in random_calls.REQUIRED if not ledger.counts[name]] == []
 
 
+@pytest.mark.second_tier
 def test_a_claim_that_always_executes_is_found(monkeypatch):
     monkeypatch.setattr(LastCall, "claim", lambda *_: (Action.EXECUTE, b""))
 

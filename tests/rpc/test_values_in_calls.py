@@ -125,6 +125,7 @@ async def test_a_client_without_the_classes_uses_the_description(network: Memory
     await liferaft.aclose(stub)
 
 
+@pytest.mark.slow
 async def test_the_http_gateway_converts_and_validates_json() -> None:
     gateway = Gateway()
     gateway.host(Shop(), Shop)

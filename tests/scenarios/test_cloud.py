@@ -186,6 +186,7 @@ def test_deferred_commands_that_expire_do_not_delay_the_others(cluster: Simulate
     assert cluster.now - began < 2
 
 
+@pytest.mark.slow
 def test_a_slow_commit_is_no_overload(cluster: SimulatedCluster) -> None:
     journal = connected(cluster)
 
@@ -196,6 +197,7 @@ def test_a_slow_commit_is_no_overload(cluster: SimulatedCluster) -> None:
     assert {None} == set(cluster.run(load))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_lossy", [False, True])
 def test_under_lasting_overload_a_refused_command_was_not_executed(*, is_lossy: bool) -> None:
     narrow = Settings(raft=RaftConfig(append_bytes_max=256, inflight_messages_max=1))

@@ -90,6 +90,7 @@ def test_only_a_pause_above_the_timeout_causes_an_election(seconds: float, elect
         assert elections == cluster.world.safety.elections - before
 
 
+@pytest.mark.slow
 def test_failover_stays_fast_after_many_leader_changes() -> None:
     with SimulatedCluster(TodoList, seed=3) as cluster:
 

@@ -35,6 +35,7 @@ def agree_a_while(lab: Lab, leader: NodeId, *, on: int) -> None:
     lab.one(on=on)
 
 
+@pytest.mark.slow
 def test_snapshot_basic() -> None:
     """Every server takes snapshots repeatedly and compacts its log."""
     lab = snapshotting_lab()

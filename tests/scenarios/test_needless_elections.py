@@ -54,6 +54,7 @@ def test_a_loaded_cluster_keeps_its_leader_while_frames_are_lost(profile: str) -
     assert count > SECONDS
 
 
+@pytest.mark.slow
 def test_a_cluster_with_much_higher_loss_changes_its_leader() -> None:
     """This shows that the test above can fail."""
     terms, _ = terms_of("lan", 30.0, loss=0.7)

@@ -80,6 +80,7 @@ async def maths() -> AsyncIterator[Maths]:
         await liferaft.aclose(stub)
 
 
+@pytest.mark.slow
 async def test_arrays_survive_a_round_trip(maths: Maths) -> None:
     for array in ARRAYS:
         back = await maths.echo(array)
@@ -87,6 +88,7 @@ async def test_arrays_survive_a_round_trip(maths: Maths) -> None:
         assert np.array_equal(array, back)
 
 
+@pytest.mark.slow
 async def test_arrays_work_as_arguments_results_fields_and_stream_items(maths: Maths) -> None:
     values = np.arange(6, dtype=np.float64).reshape(2, 3)
 

@@ -287,6 +287,7 @@ class Nest(Generic[T]):
     sets: "list[Nest[frozenset[T]]]"
 
 
+@pytest.mark.slow
 def test_a_generic_record_that_grows_without_an_end_is_refused():
     with pytest.raises(UnsupportedType, match="grow without an end"):
         ValueCodec(Nest[int])

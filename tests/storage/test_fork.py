@@ -195,6 +195,7 @@ class Copies:
         await asyncio.sleep(0)
 
 
+@pytest.mark.slow
 async def test_objects_are_frozen_while_there_are_copies() -> None:
     """The collector writes to every object, so the system would have to copy all of them."""
     copies = Copies()
@@ -210,6 +211,7 @@ async def test_objects_are_frozen_while_there_are_copies() -> None:
     assert [False, True, True, False] == [count > FROZEN_BY_PYTHON_MAX for count in frozen]
 
 
+@pytest.mark.slow
 async def test_a_second_copy_also_freezes_newer_objects() -> None:
     copies = Copies()
     copies.begin()
@@ -223,6 +225,7 @@ async def test_a_second_copy_also_freezes_newer_objects() -> None:
     assert after >= before + len(made)
 
 
+@pytest.mark.slow
 async def test_objects_frozen_by_the_program_stay_frozen() -> None:
     gc.freeze()
     try:
@@ -269,6 +272,7 @@ class TestCollections:
 
         assert cycle() is None
 
+    @pytest.mark.slow
     async def test_old_cycles_are_freed_each_time_that_the_objects_have_doubled(self) -> None:
         for too_few, enough in [(1900, 2100), (4100, 4300)]:
             cycle = await self.old_cycle()
@@ -277,6 +281,7 @@ class TestCollections:
             await self.fork_with(enough)
             assert cycle() is None
 
+    @pytest.mark.slow
     async def test_a_state_that_has_shrunk_leaves_less_room_for_garbage(self) -> None:
         cycle = await self.old_cycle()
         await self.fork_with(100)
@@ -284,6 +289,7 @@ class TestCollections:
 
         assert cycle() is None
 
+    @pytest.mark.slow
     async def test_the_full_collection_waits_until_no_copy_runs(self) -> None:
         cycle = await self.old_cycle()
         copies = Copies()

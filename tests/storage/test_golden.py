@@ -81,6 +81,7 @@ async def test_the_written_bytes_equal_the_golden_files() -> None:
             assert content == written[name], name
 
 
+@pytest.mark.slow
 async def test_version_1_can_be_read() -> None:
     disk = disk_of(1)
     recovered, entries = await read_log(disk)

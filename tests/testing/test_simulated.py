@@ -89,6 +89,7 @@ def test_the_node_that_times_out_first_is_elected(
     assert node_id == cluster.run(cluster.wait_leader)
 
 
+@pytest.mark.slow
 def test_time_passes_only_inside_of_run(simulated_cluster: SimulatedClusterFactory) -> None:
     cluster = simulated_cluster(Bank)
     before = cluster.now
@@ -97,6 +98,7 @@ def test_time_passes_only_inside_of_run(simulated_cluster: SimulatedClusterFacto
     assert 60.0 == pytest.approx(cluster.now - before)
 
 
+@pytest.mark.slow
 def test_the_same_seed_reproduces_the_run() -> None:
     def story(seed: int) -> tuple[str, float]:
         with SimulatedCluster(Bank, seed=seed) as cluster:

@@ -43,6 +43,7 @@ async def line_with(process: Any, pattern: str) -> str:
     raise AssertionError(f"the process ended without a line like {pattern}")
 
 
+@pytest.mark.first_tier
 @needs("etcdctl", "apt install etcd-client")
 async def test_etcdctl(cluster: EtcdCluster) -> None:
     program = ["etcdctl", f"--endpoints={cluster.fronts['n1']}", "--command-timeout=60s"]

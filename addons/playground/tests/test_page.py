@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from addons.playground.tests.test_lessons import steps
@@ -145,6 +146,7 @@ def test_the_main_button_leads_through_all_lessons() -> None:
         follow_all(page)
 
 
+@pytest.mark.first_tier
 def test_free_play() -> None:
     with served() as url, open_page() as page:
         writes, clock = page.get_by_role("group", name="Writes"), page.locator(".tools time")

@@ -8,6 +8,7 @@ from liferaft.testing import ManualClock
 from tests.actors.harness import Probe, probes
 
 
+@pytest.mark.slow
 def test_send_refuses_what_is_not_a_valid_command() -> None:
     with pytest.raises(liferaft.UsageError, match=r"after\(0, self.method\)"):
         liferaft.send(Probe().note, "x")

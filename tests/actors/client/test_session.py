@@ -16,6 +16,7 @@ from liferaft.testing.sim.settings import Settings
 from tests.actors.harness import Probe, effects, notes, probes, scripted, simulated
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_call_without_a_worker_fails_and_never_runs(cluster: SimulatedCluster) -> None:
     await asend(probes["a"].note, "message")

@@ -86,6 +86,7 @@ def test_no_stored_value_hides_a_method_a_property_or_a_constant() -> None:
     assert {"a": 1, "b": 2, "count": 5} == vars(new.load(new.cls(), state).instance)
 
 
+@pytest.mark.slow
 def test_the_state_shows_stored_names() -> None:
     class Renamed(Till):
         liferaft_stored_as: ClassVar = {"a": "first"}

@@ -143,6 +143,7 @@ async def replace_worker(cluster: SimulatedCluster, worker: Any, cls: type) -> A
     return cluster.worker([cls])
 
 
+@pytest.mark.slow
 @simulated
 async def test_the_state_has_only_the_tail_of_a_history(cluster: SimulatedCluster) -> None:
     cluster.worker([Room])
@@ -172,6 +173,7 @@ async def test_pages_commit_and_are_undone_with_their_command(cluster: Simulated
     assert "abcdefg" == found == await read()
 
 
+@pytest.mark.slow
 @simulated
 async def test_the_pages_of_a_refused_report_are_never_read(cluster: SimulatedCluster) -> None:
     cluster.worker([Room])
@@ -183,6 +185,7 @@ async def test_the_pages_of_a_refused_report_are_never_read(cluster: SimulatedCl
     assert "abcdefgh" == await read()
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_restore_empties_the_cache_of_pages(cluster: SimulatedCluster) -> None:
     cluster.worker([Room])
@@ -219,6 +222,7 @@ def test_a_class_with_a_history_also_runs_replicated() -> None:
         assert [["a"], ["a", "b"], ["b", "c"]] == cluster.run(write)
 
 
+@pytest.mark.slow
 def test_a_history_outgrows_the_limit_of_a_state() -> None:
     large = "x" * 1_048_000
     with LocalActors(Room):
@@ -232,6 +236,7 @@ def test_a_history_outgrows_the_limit_of_a_state() -> None:
         assert "[1, 1.0]" == rooms["a"].do(scripted(lambda room: repr(room.numbers[:2])))
 
 
+@pytest.mark.slow
 @simulated
 async def test_an_async_method_cannot_block_on_an_empty_history(cluster: SimulatedCluster) -> None:
     cluster.worker([Room])
@@ -675,6 +680,7 @@ def test_a_page_with_too_few_items_is_unfit() -> None:
         kind.decode(Page((1, 0), 0, 1, body), {})
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_cancelled_turn_lasts_until_its_migration_has_ended(
     cluster: SimulatedCluster,

@@ -438,6 +438,7 @@ def test_unused_classes_make_space_for_new_ones(bench: Bench) -> None:
     Hand(bench)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_any_order_of_commands_leaves_nothing_behind(seed: int, bench: Bench) -> None:
     draw, held, requests = Random(seed), list[tuple[Hand, Turn]](), list[Request]([wait()])

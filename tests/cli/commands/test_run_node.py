@@ -51,6 +51,7 @@ def default_sighup() -> Iterator[None]:
     signal.signal(signal.SIGHUP, previous)
 
 
+@pytest.mark.slow
 def test_a_node_prints_its_address_and_its_data_directory(tmp_path: Path) -> None:
     (address,) = free_addresses(1)
     with running_node(tmp_path, "--cluster", "payroll", address=address) as (_, line):
@@ -100,6 +101,7 @@ def test_a_node_in_a_terminal_stops_cleanly_at_sighup(tmp_path: Path) -> None:
         assert process.wait(TIMEOUT) in (0, 120)
 
 
+@pytest.mark.slow
 def test_a_second_signal_kills_a_node(tmp_path: Path) -> None:
     with running_node(tmp_path) as (process, _):
         process.send_signal(signal.SIGSTOP)
@@ -111,6 +113,7 @@ def test_a_second_signal_kills_a_node(tmp_path: Path) -> None:
     assert 130 == process.returncode
 
 
+@pytest.mark.slow
 def test_a_node_can_stop_when_its_standard_input_ends(tmp_path: Path) -> None:
     with running_node(tmp_path, "--stop-with-stdin", "--log-level=warning") as (process, _):
         _, errors = process.communicate(timeout=TIMEOUT)  # closes its standard input first
@@ -118,6 +121,7 @@ def test_a_node_can_stop_when_its_standard_input_ends(tmp_path: Path) -> None:
     assert (0, "") == (process.returncode, errors)
 
 
+@pytest.mark.slow
 def test_a_class_in_the_current_directory_is_found(tmp_path: Path) -> None:
     module = "class Counter:\n    def increment(self) -> int:\n        return 1\n"
     (tmp_path / "counter_of_a_user.py").write_text(module)

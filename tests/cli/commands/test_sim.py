@@ -72,6 +72,7 @@ def commands_in(text: str) -> list[str]:
     return re.findall(r"^repeat it: liferaft (.*)$", text, flags=re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_one_seed_prints_its_digest(capsys: pytest.CaptureFixture[str]) -> None:
     status = run(shlex.split(f"{BANK} --seed 3 --seconds 2"))
 
@@ -119,6 +120,7 @@ def test_two_jobs_give_the_same_digest_as_one() -> None:
     assert json.loads(one[1]) == json.loads(two[1])
 
 
+@pytest.mark.slow
 def test_events_are_written_as_lines_of_json(tmp_path: Path) -> None:
     file = tmp_path / "events.ndjson"
     status = run([*shlex.split(f"{BANK} --seed 3 --seconds 2 --events"), str(file)])
@@ -147,6 +149,7 @@ def test_recording_a_run_does_not_change_it(
     assert plain == watched
 
 
+@pytest.mark.slow
 def test_a_trace_is_an_html_page(tmp_path: Path) -> None:
     file = tmp_path / "out.html"
     status = run([*shlex.split(f"{BANK} --seed 3 --seconds 2 --trace"), str(file)])
@@ -194,6 +197,7 @@ def test_a_violation_is_printed_with_the_command_that_repeats_it(
     assert first.startswith("seed 2: small: n")
 
 
+@pytest.mark.slow
 def test_a_violation_as_json(in_directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     report = report_of(f"{USER} --seed 2 --seconds 3 --json", capsys)
 
@@ -269,6 +273,7 @@ def small(counter):
     assert "--seconds 1.23456789" in command
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", ["--seed 3", "--seeds 1"])
 def test_statistics_of_raft_are_printed_only_on_request(
     seeds: str, capsys: pytest.CaptureFixture[str]

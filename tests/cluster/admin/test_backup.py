@@ -26,6 +26,7 @@ async def test_a_value_comes_from_another_member_and_is_lost_only_if_none_has_it
     await cluster.stop()
 
 
+@pytest.mark.slow
 async def test_a_slow_backup_keeps_its_values_while_commands_replace_them() -> None:
     values = [b"blob:%d:" % key + Random(key).randbytes(100) for key in range(40)]
     cluster = await start_with_values(1, values)

@@ -426,6 +426,7 @@ async def test_a_change_with_an_unknown_outcome_is_logged_without_a_traceback(
     assert "Traceback" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_an_outage_is_not_blamed_on_a_removed_node(caplog: pytest.LogCaptureFixture) -> None:
     cluster = NodeCluster()
     await cluster.start()

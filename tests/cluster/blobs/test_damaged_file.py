@@ -41,6 +41,7 @@ async def repaired(cluster: NodeCluster, data: Path, old: str = "1.sqlite") -> s
         return {each.data for each in store.get(store.ids_after(b"")).values()}
 
 
+@pytest.mark.slow
 async def test_a_single_node_fills_a_new_file_from_its_deleted_one(
     cluster: NodeCluster, tmp_path: Path
 ) -> None:
@@ -52,6 +53,7 @@ async def test_a_single_node_fills_a_new_file_from_its_deleted_one(
     assert {OLD, NEW, SPILLED} == await repaired(cluster, tmp_path)
 
 
+@pytest.mark.slow
 async def test_a_single_node_loses_nothing_by_a_damaged_index(
     cluster: NodeCluster, tmp_path: Path
 ) -> None:

@@ -110,6 +110,7 @@ async def test_a_value_stays_as_long_as_a_kept_snapshot_names_it() -> None:
         assert {A2, A3, B1} == cluster.stored("n1")
 
 
+@pytest.mark.slow
 async def test_a_reader_keeps_the_values_of_its_snapshot() -> None:
     async with running() as cluster:
         await cluster.store(A1)
@@ -126,6 +127,7 @@ async def test_a_reader_keeps_the_values_of_its_snapshot() -> None:
             await node.blobs.read(index, [id_of(A1)], asks_members=True)
 
 
+@pytest.mark.slow
 async def test_the_values_of_a_reader_are_deleted_without_a_further_snapshot() -> None:
     async with running() as cluster:
         await cluster.store(A1)
@@ -173,6 +175,7 @@ async def test_a_failed_sync_ends_the_node(monkeypatch: pytest.MonkeyPatch) -> N
         assert isinstance(node.failure, DiskFailed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("slow", ["n1", "n2"], ids=["leader", "follower"])
 async def test_a_node_that_cannot_write_its_values_stops_applying_and_the_others_continue(
     monkeypatch: pytest.MonkeyPatch, slow: str
@@ -319,6 +322,7 @@ async def test_queries_ask_the_members_again_without_waiting_for_the_repair() ->
         assert (set(), {id_of(A1)}) == (memory.missing.failing, memory.missing.lost)
 
 
+@pytest.mark.slow
 async def test_a_lost_value_is_forgotten_when_the_state_has_dropped_it() -> None:
     async with running() as cluster:
         await cluster.store(A1)
@@ -361,6 +365,7 @@ async def test_a_fetch_first_deletes_the_values_of_abandoned_fetches() -> None:
         assert set() == cluster.stored("n3")
 
 
+@pytest.mark.slow
 async def test_a_fetch_that_does_not_fit_frees_its_space(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as cluster:
         await cluster.store(B1)
@@ -384,6 +389,7 @@ async def test_a_fetch_that_does_not_fit_frees_its_space(monkeypatch: pytest.Mon
         assert {A3, B1} == cluster.stored("n3")
 
 
+@pytest.mark.slow
 async def test_a_value_that_only_an_outdated_state_names_is_not_called_lost() -> None:
     async with running() as cluster:
         await cluster.store(A1)

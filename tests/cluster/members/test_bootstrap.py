@@ -90,6 +90,7 @@ def test_nodes_bootstrap_one_cluster_in_any_order_with_crashes_and_lost_messages
         found_under_faults(seed)
 
 
+@pytest.mark.slow
 async def test_no_cluster_is_bootstrapped_before_all_initial_members_run(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -218,6 +219,7 @@ async def test_an_address_of_another_cluster_is_logged(caplog: pytest.LogCapture
     assert "node n3 at memory:payroll belongs to cluster payroll" in caplog.text
 
 
+@pytest.mark.slow
 async def test_nodes_bootstrap_a_cluster_only_if_restored_from_the_same_backup() -> None:
     old = NodeCluster(1, cluster_name="old")
     await old.start()
@@ -259,6 +261,7 @@ async def test_nodes_bootstrap_a_cluster_only_if_restored_from_the_same_backup()
     assert [32] * 3 == lines
 
 
+@pytest.mark.slow
 async def test_restored_nodes_wait_for_each_other_beside_the_old_cluster_of_the_same_name() -> None:
     cluster = NodeCluster()
     await cluster.start()

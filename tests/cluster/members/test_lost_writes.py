@@ -63,6 +63,7 @@ async def restart_all(cluster):
     await cluster.write(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("repeats_term", [False, True])
 @pytest.mark.parametrize(("later", "snapshot_entries"), [(1, 1000), (12, 1000), (1, 5), (200, 5)])
 async def test_the_last_node_with_lost_writes_ends_and_keeps_them(
@@ -193,6 +194,7 @@ class Lease:
         self.is_over = True
 
 
+@pytest.mark.slow
 def test_entries_that_only_advance_log_time_are_not_noted():
     with SimulatedCluster(Lease) as cluster:
         cluster.run(stub_of(cluster, Lease).begin())

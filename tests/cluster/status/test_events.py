@@ -51,6 +51,7 @@ def cluster(lines: Lines) -> Iterator[SimulatedCluster]:
         yield cluster
 
 
+@pytest.mark.slow
 def test_a_cluster_logs_its_start_and_its_leader_and_then_nothing(lines: Lines) -> None:
     with SimulatedCluster(TodoList, settings=Settings()) as cluster:
         leader = cluster.run(cluster.wait_leader())

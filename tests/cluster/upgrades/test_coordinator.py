@@ -61,6 +61,7 @@ def add_learner(cluster: SimulatedCluster, cls: type) -> str:
     return new
 
 
+@pytest.mark.slow
 def test_the_version_rises_when_a_majority_of_the_voters_runs_the_new_class(
     cluster: SimulatedCluster,
 ) -> None:
@@ -97,6 +98,7 @@ def test_an_edit_and_a_new_version_of_another_class_can_be_deployed_together() -
         assert {"Till": 1, "Other": 2} == versions_at_leader(single).active
 
 
+@pytest.mark.slow
 def test_a_stopped_member_does_not_count_for_the_new_version(cluster: SimulatedCluster) -> None:
     """It may come back with the old class."""
     roll(cluster, Second, "n1")
@@ -132,6 +134,7 @@ def test_a_new_version_executes_no_old_entry_and_is_migrated(
     )
 
 
+@pytest.mark.slow
 def test_after_a_crash_a_new_version_replays_nothing(
     cluster: SimulatedCluster,
 ) -> None:
@@ -154,6 +157,7 @@ def test_a_class_that_is_not_active_stores_no_snapshot(cluster: SimulatedCluster
     assert 100 == cluster.replica("n1").sum
 
 
+@pytest.mark.slow
 def test_a_new_member_needs_the_active_version(cluster: SimulatedCluster) -> None:
     roll(cluster, Second)
     assert 100 == cluster.replica(add_learner(cluster, Second)).sum
@@ -163,6 +167,7 @@ def test_a_new_member_needs_the_active_version(cluster: SimulatedCluster) -> Non
     cluster.world.violations.clear()
 
 
+@pytest.mark.slow
 def test_states_are_compared_more_often_while_the_environments_differ(
     cluster: SimulatedCluster,
 ) -> None:
@@ -189,6 +194,7 @@ def set_python(cluster: SimulatedCluster, version: str, *node_ids: str) -> None:
     cluster.world.environments.update(dict.fromkeys(node_ids or cluster.nodes, environment))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_one_stopped_earlier", [False, True])
 def test_after_a_crash_no_entry_is_replayed_in_a_new_environment(
     cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture, *, is_one_stopped_earlier: bool
@@ -232,6 +238,7 @@ def host(cluster: SimulatedCluster, former_names: dict[str, str], **classes: typ
         cluster.sleep(2.0)
 
 
+@pytest.mark.slow
 def test_an_object_is_renamed_with_its_state_its_timers_and_its_version(
     cluster: SimulatedCluster,
 ) -> None:
@@ -244,6 +251,7 @@ def test_an_object_is_renamed_with_its_state_its_timers_and_its_version(
     assert [(2, 100)] == cluster.replica("n1", "Register").upgrades
 
 
+@pytest.mark.slow
 def test_an_object_is_removed_only_on_request(cluster: SimulatedCluster) -> None:
     host(cluster, {}, Till=Till, Other=Till)
     cluster.run(stub_of(cluster, Till, "Other").sell_later(20.0, 1))
@@ -283,6 +291,7 @@ def test_commands_need_a_majority_of_the_outgoing_voters_with_the_code(
             cluster.run(till.sell(100))
 
 
+@pytest.mark.slow
 def test_changed_code_is_not_accepted_without_a_majority_of_the_outgoing_voters(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -61,6 +61,7 @@ def test_a_failing_migration_is_stopped_at_the_first_node(
     assert {"1": 100, "odd": 200} == call(cluster, "cents")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", [Raising, Spoiling])
 @pytest.mark.parametrize("way_out", [Euros, Cents])
 def test_the_leader_appends_no_version_whose_migration_fails(
@@ -79,6 +80,7 @@ def test_the_leader_appends_no_version_whose_migration_fails(
     assert "healthy" == status_of(cluster).health
 
 
+@pytest.mark.slow
 def test_the_same_release_succeeds_when_the_state_has_changed(cluster: SimulatedCluster) -> None:
     deploy_past_the_first_dry_runs(cluster, Raising)
     roll(cluster, Euros, "n2")
@@ -126,6 +128,7 @@ def test_a_dry_run_changes_nothing(cluster: SimulatedCluster) -> None:
     cluster.run(cluster.wait_equal)
 
 
+@pytest.mark.slow
 def test_a_release_without_a_migration_has_no_dry_run(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -153,6 +156,7 @@ def test_a_slow_migration_is_not_reported_as_a_slow_disk(
     assert "disk" not in str(refusal.value)
 
 
+@pytest.mark.slow
 def test_the_leader_repeats_a_dry_run_that_did_not_end(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -171,6 +175,7 @@ def test_the_leader_repeats_a_dry_run_that_did_not_end(
     assert {"1": 100} == call(cluster, "cents")
 
 
+@pytest.mark.slow
 def test_the_old_code_takes_over_during_an_endless_dry_run(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

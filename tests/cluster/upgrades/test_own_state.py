@@ -33,6 +33,7 @@ def first_in(cluster, path):
     return register.numbers[0]
 
 
+@pytest.mark.slow
 def test_the_status_names_a_backup_of_the_state_until_the_operator_removes_it(cluster):
     differ(cluster, 1)
     cluster.crash("n3")
@@ -50,6 +51,7 @@ def test_the_status_names_a_backup_of_the_state_until_the_operator_removes_it(cl
     assert set_aside(cluster) is None
 
 
+@pytest.mark.slow
 def test_only_the_first_and_the_last_state_are_kept(cluster):
     for number in (1, 2, 3, 4):
         differ(cluster, number)
@@ -58,6 +60,7 @@ def test_only_the_first_and_the_last_state_are_kept(cluster):
     assert 2 == sum("own-state" in each for each in cluster.world.disks["n3"].paths())
 
 
+@pytest.mark.slow
 def test_a_node_without_space_for_its_state_keeps_it_and_waits(cluster, caplog):
     disk = cluster.world.disks["n3"]
     disk.capacity_bytes = disk.used_bytes() + 40_000

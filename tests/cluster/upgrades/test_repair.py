@@ -120,6 +120,7 @@ def test_a_node_that_fetches_an_invalid_state_reports_it() -> None:
         assert ["state_invalid"] == problems(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cls", "balance"), [(Rounding, "50"), (Widened, "0.5")])
 def test_a_migration_or_a_wider_annotation_repairs_the_state(
     cluster: SimulatedCluster, cls: type, balance: str
@@ -223,6 +224,7 @@ def test_a_restarted_node_still_says_that_the_state_cannot_be_stored(
     assert "state_invalid" not in problems(cluster)
 
 
+@pytest.mark.slow
 def test_a_failing_disk_does_not_bring_back_the_advice_of_a_rolling_restart(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -236,6 +238,7 @@ def test_a_failing_disk_does_not_bring_back_the_advice_of_a_rolling_restart(
     assert caplog.text.count("no snapshot could be taken: no.") > 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rings", [0, 2**70], ids=["with a digest", "without a digest"])
 def test_the_advice_changes_back_when_an_invalid_state_can_be_stored_again(
     cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture, rings: int
@@ -253,6 +256,7 @@ def test_the_advice_changes_back_when_an_invalid_state_can_be_stored_again(
     assert 3 == caplog.text.count("no snapshot could be taken")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cls", "balance"), [(Tidying, 0), (Widened, 0.5)])
 def test_an_accepted_class_can_repair_a_state_that_has_outgrown_the_limit(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, cls: type, balance: float

@@ -68,6 +68,7 @@ def machine(cluster: SimulatedCluster, node_id: NodeId) -> ReplicatedMachine:
     return found
 
 
+@pytest.mark.slow
 def test_a_rolling_change_of_the_code_changes_no_earlier_result(cluster: SimulatedCluster) -> None:
     deploy(cluster, NewTill)
     for node_id in cluster.nodes:
@@ -123,6 +124,7 @@ def test_nodes_that_stop_one_after_the_other_under_load_leave_nothing_to_apply(
     cluster.run(cluster.wait_equal)
 
 
+@pytest.mark.slow
 def test_after_a_crash_of_all_nodes_changed_code_executes_nothing_without_a_decision(
     cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -168,6 +170,7 @@ def test_an_operator_can_accept_changed_code(cluster: SimulatedCluster) -> None:
     cluster.run(cluster.wait_equal)
 
 
+@pytest.mark.slow
 def test_a_node_with_the_old_code_neither_executes_nor_leads(cluster: SimulatedCluster) -> None:
     deploy(cluster, NewTill)
     for node_id in ("n1", "n2"):
@@ -310,6 +313,7 @@ def test_a_dead_member_does_not_delay_the_transfer_of_a_state(
         assert cluster.now - began < 10.0
 
 
+@pytest.mark.slow
 def test_an_operator_can_skip_a_command_that_needs_too_much_memory(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -430,6 +434,7 @@ def test_a_node_that_ran_the_old_code_briefly_stops_only_after_its_state_was_cop
     assert 300 == cluster.run(stub_of(cluster, Till, "Till", timeout=30.0).total())
 
 
+@pytest.mark.slow
 def test_a_command_is_not_skipped_while_no_majority_can_be_asked(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -41,6 +41,7 @@ def test_the_limits_do_not_excuse_harmless_values() -> None:
     assert 0 == done.returncode, done.stdout + done.stderr
 
 
+@pytest.mark.second_tier
 @pytest.mark.parametrize(
     "name",
     [

@@ -52,6 +52,7 @@ def test_no_release_enters_the_log_while_an_older_node_may_read_it() -> None:
         assert [] == cluster.run(release())
 
 
+@pytest.mark.slow
 def test_a_failed_job_behind_a_page_of_jobs_that_never_ran_can_be_reached() -> None:
     async def read() -> list[int]:
         objects = Objects(cluster.client(), History(), shows_data=False)

@@ -40,6 +40,7 @@ async def fired(seconds: float, *crons: AsyncCron) -> list[str]:
     return times
 
 
+@pytest.mark.slow
 @schedule
 async def test_three_workers_with_different_clocks_fire_each_time_once(
     cluster: SimulatedCluster,
@@ -159,6 +160,7 @@ def test_a_wrong_schedule_is_refused_without_a_cluster(arguments: dict[str, Any]
         AsyncCron(**{"name": "s", "expression": "0 3 * * *"} | arguments)
 
 
+@pytest.mark.slow
 @schedule
 async def test_a_time_that_passes_in_an_outage_of_the_cluster_is_skipped(
     cluster: SimulatedCluster,

@@ -45,6 +45,7 @@ Mark = Callable[[], Coroutine[Any, Any, None]]
 each_mark = pytest.mark.parametrize("mark", [mark_task_as_cancelled, catch_failed_task_group])
 
 
+@pytest.mark.slow
 @each_mark
 @simulated("Coordination")
 async def test_a_marked_leader_is_cancelled_at_a_loss_and_leads_again(
@@ -70,6 +71,7 @@ async def test_a_marked_leader_is_cancelled_at_a_loss_and_leads_again(
     assert ["cancelled", "done"] == events
 
 
+@pytest.mark.slow
 @each_mark
 @simulated("JobQueue")
 async def test_a_marked_handler_is_cancelled_at_a_loss_and_its_worker_continues(
@@ -99,6 +101,7 @@ async def test_a_marked_handler_is_cancelled_at_a_loss_and_its_worker_continues(
     assert ["first cancelled", "second done"] == events
 
 
+@pytest.mark.slow
 @each_mark
 @simulated("Schedule")
 async def test_a_marked_run_that_awaits_something_cancelled_has_failed(
@@ -233,6 +236,7 @@ async def test_an_exit_of_the_handler_reaches_its_caller_and_not_the_event_loop(
         await call_handler(handle, None)
 
 
+@pytest.mark.slow
 @simulated("Schedule")
 async def test_a_run_is_ok_if_its_time_limit_ends_just_after_the_function_has_returned(
     cluster: SimulatedCluster,

@@ -25,6 +25,7 @@ async def work_on_one(jobs: AsyncJobs, seconds: float) -> int:
     return task.attempt
 
 
+@pytest.mark.slow
 @job_queue
 async def test_a_long_job_stays_with_its_worker(cluster: SimulatedCluster) -> None:
     async with AsyncJobs("q", cluster=cluster.client(), visibility=2) as jobs:
@@ -166,6 +167,7 @@ async def finish(jobs: AsyncJobs, pool: asyncio.Task[None]) -> list[tuple[str, s
     return [(job.body, job.error) async for job in jobs.dead_letters()]
 
 
+@pytest.mark.slow
 @job_queue
 async def test_a_handler_that_exits_or_hangs_fails_and_the_worker_continues(
     cluster: SimulatedCluster,
@@ -199,6 +201,7 @@ async def test_a_handler_that_exits_or_hangs_fails_and_the_worker_continues(
         assert None is await jobs.job(6)
 
 
+@pytest.mark.slow
 @job_queue
 async def test_a_handler_that_returns_because_its_job_is_lost_has_not_done_it(
     cluster: SimulatedCluster,

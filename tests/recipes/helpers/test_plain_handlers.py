@@ -28,6 +28,7 @@ async def test_a_job_of_a_plain_function_is_done_once(cluster: SimulatedCluster)
     assert 1 == handler.call_count
 
 
+@pytest.mark.slow
 @simulated("Schedule")
 async def test_a_run_of_a_plain_function_succeeds(cluster: SimulatedCluster) -> None:
     async with AsyncCron("report", "* * * * *", cluster=cluster.client()) as cron:

@@ -59,6 +59,7 @@ async def test_a_late_reply_neither_exceeds_the_limit_nor_loses_a_permit(
         assert 5 <= cluster.now - began < 5.5
 
 
+@pytest.mark.slow
 @rate_limiter
 async def test_one_process_gets_the_whole_limit_although_its_shares_lapse(
     cluster: SimulatedCluster,
@@ -71,6 +72,7 @@ async def test_one_process_gets_the_whole_limit_although_its_shares_lapse(
         assert not await limit.allow()
 
 
+@pytest.mark.slow
 @rate_limiter
 async def test_a_low_limit_is_exact_for_each_key(cluster: SimulatedCluster) -> None:
     async with AsyncRateLimit("login", 3, per=60, cluster=cluster.client()) as limit:

@@ -56,6 +56,7 @@ async def test_waiting_clients_cause_no_work_but_their_renewals(
         await session.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rate", [1.0, 1.05])
 @coordination
 async def test_a_holder_that_is_cut_off_is_cancelled_before_the_next_grant(
@@ -82,6 +83,7 @@ async def test_a_holder_that_is_cut_off_is_cancelled_before_the_next_grant(
         assert ["connected", "suspended", "lost", "connected"] == states
 
 
+@pytest.mark.slow
 @coordination
 async def test_a_holder_keeps_its_lock_through_elections_and_wrong_wall_clocks(
     cluster: SimulatedCluster,
@@ -118,6 +120,7 @@ async def test_a_paused_holder_finds_out_from_its_own_clock(cluster: SimulatedCl
         await holder
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_taken", [False, True])
 @coordination
 async def test_a_claim_that_is_cancelled_at_any_moment_is_released(

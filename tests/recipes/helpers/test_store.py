@@ -38,6 +38,7 @@ async def test_all_pages_of_a_prefix_have_one_revision(cluster: SimulatedCluster
         assert [("b", "")] == [item async for item in store.items("")]
 
 
+@pytest.mark.slow
 @key_value
 async def test_a_watch_has_the_present_keys_and_then_each_change_through_an_election(
     cluster: SimulatedCluster,
@@ -59,6 +60,7 @@ async def test_a_watch_has_the_present_keys_and_then_each_change_through_an_elec
         ]
 
 
+@pytest.mark.slow
 @key_value
 async def test_a_lease_is_renewed_until_its_block_ends_or_it_is_lost(
     cluster: SimulatedCluster,

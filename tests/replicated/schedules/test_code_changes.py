@@ -5,6 +5,8 @@ import contextlib
 from collections.abc import AsyncIterator
 from itertools import pairwise
 
+import pytest
+
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.raft.config import RaftConfig
 from liferaft.testing.sim.settings import Settings
@@ -82,6 +84,7 @@ def test_nodes_stop_in_any_order_under_load_and_start_with_edited_code(seed: int
         assert sales_without_fee(cluster, cluster.run(schedule)) > 3
 
 
+@pytest.mark.slow
 @seeds
 def test_a_follower_that_missed_an_upgrade_gets_the_migrated_state(seed: int) -> None:
     settings = Settings(

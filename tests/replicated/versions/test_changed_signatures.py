@@ -87,6 +87,7 @@ def states(cluster: SimulatedCluster) -> list[Any]:
     ]
 
 
+@pytest.mark.slow
 def test_old_and_new_clients_are_served_during_an_upgrade(cluster: SimulatedCluster) -> None:
     cluster.run(deploy(cluster, Newer, "n1"))
     old = stub_of(cluster, Till, timeout=30)
@@ -136,6 +137,7 @@ def accept_after_a_crash(cluster: SimulatedCluster, cls: type) -> None:
     machine_of(cluster, "n1").accepts_changed_code = True
 
 
+@pytest.mark.slow
 def test_an_accepted_class_reads_the_entries_of_the_old_one_by_name(
     cluster: SimulatedCluster,
 ) -> None:

@@ -233,6 +233,7 @@ def test_a_nested_call_on_a_line_of_a_serial_object_is_a_deadlock(scene: Scene) 
         scene.call("act")
 
 
+@pytest.mark.slow
 def test_a_deadlock_is_found_before_the_outer_call_is_handed_over(scene: Scene) -> None:
     scene.patch.setattr("liferaft.rpc.runtime.workers.DEADLOCK_AFTER", 0.0)
     scene.serve()

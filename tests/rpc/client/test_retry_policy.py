@@ -69,6 +69,7 @@ async def watch(cluster: SimulatedCluster) -> None:
     await anext(liferaft.watch(cluster.stub(KeyValue).status))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", [lock, rate_limit, watch])
 def test_helpers_and_watches_wait_for_retry_after(
     use: Callable[[SimulatedCluster], Awaitable[None]], monkeypatch: pytest.MonkeyPatch

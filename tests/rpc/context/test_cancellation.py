@@ -68,6 +68,7 @@ async def waited(event: threading.Event) -> bool:
     return await asyncio.get_running_loop().run_in_executor(None, event.wait, 30)
 
 
+@pytest.mark.slow
 async def test_a_blocking_method_sees_the_cancellation_and_frees_its_thread() -> None:
     worker = Worker()
     async with await liferaft.aserve(worker, Work, "127.0.0.1:0", threads=1) as server:

@@ -119,6 +119,7 @@ def test_a_huge_acknowledgement_number_causes_no_extra_work() -> None:
     assert 0 == session.reply_bytes
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(1, 20), st.integers(1, 20), st.booleans()), max_size=200))
 def test_no_order_of_calls_repeats_and_acknowledgements_executes_twice(
     steps: list[tuple[int, int, bool]],

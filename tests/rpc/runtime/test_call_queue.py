@@ -140,6 +140,7 @@ async def test_the_queue_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [StubClosed] * 5 + [Overloaded] == await burst.end()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_crash", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_burst_larger_than_the_session_table_succeeds(*, has_crash: bool) -> None:
     settings = Settings(raft=RaftConfig(), segment_bytes=2**24)

@@ -777,6 +777,7 @@ async def test_a_short_stream_of_the_gateway_ends_without_its_reader() -> None:
         assert 9 == await request
 
 
+@pytest.mark.slow
 async def test_the_timeout_of_a_request_applies_only_to_its_first_item() -> None:
     class Timed(Desk):
         def has_deadline(self) -> Iterator[bool]:

@@ -132,6 +132,7 @@ async def test_the_rollback_of_a_stream_leaves_another_write_alone(shop: Shop, m
     assert 1 == shop.count()
 
 
+@pytest.mark.slow
 async def test_no_call_runs_between_a_method_and_its_first_item(shop: Shop) -> None:
     async with served(shop) as stub:
         stream = stub.export_begun()

@@ -308,6 +308,7 @@ async def test_a_server_that_restarts_ends_its_streams() -> None:
             await _read_all(stream)
 
 
+@pytest.mark.slow
 async def test_a_stream_from_a_dead_server_fails_after_the_call_timeout() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
@@ -324,6 +325,7 @@ async def test_a_stream_from_a_dead_server_fails_after_the_call_timeout() -> Non
         assert 7.0 < asyncio.get_running_loop().time() - began < 25.0
 
 
+@pytest.mark.slow
 async def test_the_server_ends_the_streams_of_a_dead_client() -> None:
     network, object_ = MemoryNetwork(), FeedObject()
     leaky = LeakyNetwork(network, seed=1)
@@ -348,6 +350,7 @@ async def test_a_stub_that_closes_ends_its_streams() -> None:
             feed.blobs(10)
 
 
+@pytest.mark.slow
 async def test_too_many_streams_are_refused() -> None:
     network, memory = MemoryNetwork(), MemoryLimits(streams_max=2)
     async with (
@@ -365,6 +368,7 @@ async def test_too_many_streams_are_refused() -> None:
         assert [0, 1, 2] == [number async for number in feed.count(3)]
 
 
+@pytest.mark.slow
 async def test_the_buffer_per_stream_shrinks_when_many_streams_are_unread() -> None:
     """A client may open the maximum number of streams and send items that no method reads."""
     network = MemoryNetwork()

@@ -89,6 +89,7 @@ def test_an_override_inherits_the_annotation() -> None:
     assert ([1],) == Interface.of(override).methods["book"].parameters.flatten((iter([1]),), {})
 
 
+@pytest.mark.slow
 def test_the_calls_messages_and_timers_of_an_actor_take_an_iterator() -> None:
     with LocalActors(Ledger) as world:
         ledger = liferaft.Actors(Ledger)["a"]

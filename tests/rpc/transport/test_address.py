@@ -68,6 +68,7 @@ def test_a_malformed_address_is_reported_with_advice(text: str, sentence: str) -
     assert "\n" not in str(caught.value)
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.text())
 def test_any_text_is_an_address_or_an_address_error(text: str) -> None:

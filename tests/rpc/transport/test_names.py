@@ -37,6 +37,7 @@ async def connect(ip: str) -> Any:
     return Mock(peer=ip)
 
 
+@pytest.mark.slow
 async def test_refusing_and_silent_addresses_are_passed_over(records: list[str]) -> None:
     records += ["refusing", "silent", "working"]
 
@@ -52,6 +53,7 @@ async def test_each_connection_resolves_again_and_takes_another_address(records:
     assert "acbadd" == used
 
 
+@pytest.mark.slow
 async def test_the_second_of_two_successful_attempts_is_closed(records: list[str]) -> None:
     records += "ab"
     both, closed = asyncio.Barrier(2), asyncio.Event()

@@ -33,6 +33,7 @@ from liferaft.serialization.stored.limits import LimitNode, limit_graph, narrowe
 from liferaft.serialization.stored.rules import ACTOR
 from liferaft.serialization.stored.state_codec import StateCodec
 from liferaft.serialization.values import ValueCodec
+from tests.support.pydantic_versions import NEEDS_PYDANTIC_2_14
 
 
 class Stock(BaseModel):
@@ -88,7 +89,13 @@ def limited(hint, **limits):
         (limited(float, le=1) | str, "x", 2, ": 2 breaks the limit le=1"),
         (limited(int, multiple_of=5), 10, 11, ": 11 breaks the limit multiple_of=5"),
         (FiniteFloat, 1.0, float("inf"), ": inf breaks the limit allow_inf_nan=False"),
-        (limited(Decimal, ge=0.1), Decimal("0.1"), Decimal(0), ": 0 breaks the limit ge=0.1"),
+        pytest.param(
+            limited(Decimal, ge=0.1),
+            Decimal("0.1"),
+            Decimal(0),
+            ": 0 breaks the limit ge=0.1",
+            marks=NEEDS_PYDANTIC_2_14,
+        ),
         (limited(Decimal, decimal_places=1), Decimal("1.50"), Decimal("1.55"), "decimal_places=1"),
         (limited(dt.timedelta, le=DAY), DAY, 2 * DAY, "le=1 day, 0:00:00"),
         (limited(AwareDatetime, ge=NEW_YEAR), NEW_YEAR, NEW_YEAR - DAY, "00:00:00+00:00"),

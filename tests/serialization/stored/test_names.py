@@ -236,6 +236,7 @@ def test_a_value_without_a_name_is_refused() -> None:
             ValueCodec(list[Any], mode=Mode.STORED_CALL).pack([value])
 
 
+@pytest.mark.slow
 @simulated
 async def test_the_state_the_mail_and_the_replies_of_an_actor_keep_their_meaning(
     cluster: SimulatedCluster,

@@ -177,6 +177,7 @@ async def test_a_restored_snapshot_without_its_identity_starts_no_node() -> None
     (await open_directory(disk, "/data", OWNER, disk_id="new")).close()
 
 
+@pytest.mark.slow
 async def test_an_interrupted_restore_loses_no_file_and_starts_no_partial_node() -> None:
     files, outcomes = await used_files(), set()
     for seed in range(150):

@@ -57,6 +57,7 @@ def test_a_correct_class_keeps_its_invariant_under_faults() -> None:
     assert all(result.faults for result in results)
 
 
+@pytest.mark.slow
 def test_a_workload_that_waits_for_ever_neither_hangs_nor_fails() -> None:
     waiting = options(
         f"{BOARD}:Board", workload=f"{BOARD}:endless_workload", invariant="", seconds=1.0

@@ -12,6 +12,7 @@ from tools.bench.counts import BUDGETS, LARGE_BYTES, SCENARIOS, Scenario, count_
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.first_tier
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_the_work_per_write_is_within_its_budget(scenario: str) -> None:
     budgets = json.loads(BUDGETS.read_text(encoding="utf-8"))[scenario]

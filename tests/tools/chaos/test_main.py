@@ -53,7 +53,7 @@ def test_a_terminal_shows_nodes_faults_and_violations() -> None:
     assert "power" not in shown
 
 
-@pytest.mark.slow
+@pytest.mark.first_tier
 @pytest.mark.processes
 def test_a_round_with_every_fault_passes() -> None:
     """Every fault that this machine supports is injected, and clients see no violation."""

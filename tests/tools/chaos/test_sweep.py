@@ -98,7 +98,7 @@ def test_a_list_that_differs_from_the_added_items_is_detected(
     assert any(sentence in problem for problem in check_items(items, least=1, most=2))
 
 
-@pytest.mark.slow
+@pytest.mark.first_tier
 @pytest.mark.processes
 @pytest.mark.usefixtures("strace")
 async def test_a_kill_at_any_system_call_loses_no_acknowledged_item(tmp_path: Path) -> None:
@@ -112,7 +112,7 @@ async def test_a_kill_at_any_system_call_loses_no_acknowledged_item(tmp_path: Pa
     assert report.acknowledged > 0
 
 
-@pytest.mark.slow
+@pytest.mark.first_tier
 @pytest.mark.processes
 @pytest.mark.usefixtures("strace", "loop_devices")
 async def test_a_power_cut_after_each_kill_loses_no_acknowledged_item(tmp_path: Path) -> None:

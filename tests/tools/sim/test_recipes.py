@@ -7,7 +7,7 @@ from tools.sim.recipes import SCENARIOS
 from tools.sim.run import simulate
 
 
-@pytest.mark.slow
+@pytest.mark.first_tier
 @pytest.mark.parametrize("recipe", SCENARIOS)
 def test_a_recipe_keeps_its_guarantees_under_faults(recipe: Recipe) -> None:
     results = [simulate(seed, OwnOptions(recipe=recipe)) for seed in range(3)]

@@ -32,6 +32,7 @@ def recorded(kind: str) -> tuple[FaultLog, FaultStep]:
     return fault_log, step
 
 
+@pytest.mark.slow
 def test_a_crash_names_the_node_and_how_long_it_was_down() -> None:
     fault_log, step = recorded("crash")
     (fault,) = fault_log.faults
@@ -45,6 +46,7 @@ def test_a_crash_names_the_node_and_how_long_it_was_down() -> None:
     assert fault.begin <= down.begin < down.end <= fault_log.ended_at
 
 
+@pytest.mark.slow
 def test_a_pause_lasts_as_long_as_its_fault() -> None:
     fault_log, _ = recorded("pause")
     (fault,) = fault_log.faults
@@ -54,6 +56,7 @@ def test_a_pause_lasts_as_long_as_its_fault() -> None:
     assert [pause.node_id] == fault.notes
 
 
+@pytest.mark.slow
 def test_a_cut_names_its_direction() -> None:
     fault_log, _ = recorded("one-way cut")
     (fault,) = fault_log.faults

@@ -108,6 +108,7 @@ def test_the_page_is_self_contained(run: Recorded) -> None:
     assert len(run.text.encode()) < PAGE_BYTES_MAX
 
 
+@pytest.mark.slow
 def test_every_node_term_and_message_of_the_run_is_on_the_page(run: Recorded) -> None:
     nodes: list[str] = run.data["nodes"]
     sends = [each for each in run.transitions if each.name.startswith("Send")]
