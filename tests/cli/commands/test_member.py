@@ -1,5 +1,6 @@
 """`liferaft member` and `liferaft transfer` on a cluster of real processes."""
 
+import json
 import re
 import time
 from collections.abc import Iterator
@@ -87,7 +88,10 @@ def test_leadership_is_transferred_to_the_given_node(cluster: Cluster) -> None:
     other = next(node for node in kinds if node != target)
     cluster.member("prioritize", other, "5")
     cluster.wait_for({"n1", "n2", "n3"}, leader=other)
+    listed = json.loads(cluster.member("list", "--json").stdout)["members"]
 
+    assert ["voter"] * 3 == [each["kind"] for each in listed]
+    assert [other] == [each["node_id"] for each in listed if each["is_leader"]]
     assert (0, f"{target} is the leader\n") == (moved.returncode, moved.stdout)
     assert ExitStatus.REFUSED == to_unknown.returncode
     assert "n9 is not a voter of this cluster" in to_unknown.stderr
