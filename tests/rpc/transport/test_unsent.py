@@ -266,10 +266,12 @@ def test_a_reply_shrinks_while_it_is_read(scene, is_on_line):
     reader = fill(scene, is_on_line)
     (outlet,) = budget_of(scene)._outlets.held_bytes
 
-    reader.socket.setblocking(True)
-    reader.socket.recv(LARGE // 4, socket.MSG_WAITALL)
+    left_bytes = LARGE // 4
+    while left_bytes:
+        left_bytes -= len(reader.socket.recv(left_bytes))
 
-    assert scene.on_loop(lambda: outlet.unsent_bytes) < 0.8 * LARGE
+    scene.until(lambda: outlet.unsent_bytes < 0.8 * LARGE)
+    assert scene.on_loop(lambda: outlet.unsent_bytes)
 
 
 @pytest.mark.usefixtures("small_budget")
