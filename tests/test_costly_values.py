@@ -391,6 +391,7 @@ def test_the_leader_refuses_a_forged_mail(value, reason):
         cluster.run(send)
 
 
+@pytest.mark.slow
 def test_the_leader_refuses_a_forged_job():
     with SimulatedCluster(JobQueue, size=1, checks_class=False) as cluster:
         queue = cluster.stub(JobQueue)

@@ -146,6 +146,7 @@ def test_invalid_types_are_refused():
         decode_arguments(method_with(int), mail, "message")
 
 
+@pytest.mark.slow
 def test_a_large_type_is_cut_off_and_its_outer_parts_are_compared():
     names = [f"f{hashlib.sha256(bytes([n])).hexdigest()}" for n in range(100)]
     detail = line(**dict.fromkeys(names, int))
@@ -208,6 +209,7 @@ def test_the_order_of_an_ordered_dict_names_another_timer():
     assert identity(hint, OrderedDict(a=1, b=2)) != identity(hint, OrderedDict(b=2, a=1))
 
 
+@pytest.mark.slow
 def test_a_timer_gets_its_dict_in_the_order_in_which_it_was_passed():
     class Poll:
         def __init__(self) -> None:

@@ -32,6 +32,7 @@ class Shelf:
         yield from self.jars
 
 
+@pytest.mark.slow
 def test_a_loop_over_an_actor_gives_its_items() -> None:
     with LocalActors(Shelf):
         shelf = liferaft.Actors(Shelf)["top"]

@@ -12,6 +12,7 @@ import pytest
 from liferaft.actors.threads import Threads
 
 
+@pytest.mark.slow
 @pytest.mark.looptime
 async def test_a_fifth_thread_is_delayed_while_the_gil_is_scarce(
     monkeypatch: pytest.MonkeyPatch,

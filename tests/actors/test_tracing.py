@@ -33,6 +33,7 @@ class Order:
 orders = liferaft.Actors(Order)
 
 
+@pytest.mark.slow
 def test_each_attempt_is_a_child_of_the_span_that_sent_its_mail(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

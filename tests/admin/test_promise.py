@@ -46,6 +46,7 @@ def fill_disk(cluster: SimulatedCluster, node: str) -> None:
     disk.capacity_bytes = disk.used_bytes()
 
 
+@pytest.mark.slow
 def test_followers_that_do_not_reach_each_other_add_no_failure_tolerance(
     cluster: SimulatedCluster,
 ) -> None:
@@ -61,6 +62,7 @@ def test_followers_that_do_not_reach_each_other_add_no_failure_tolerance(
     assert ("healthy", 1, []) == verdict(cluster_status(cluster))
 
 
+@pytest.mark.slow
 def test_a_node_that_is_cut_off_is_shown_with_its_connections(cluster: SimulatedCluster) -> None:
     alone = followers(cluster)[0]
     cluster.partition([alone])

@@ -39,6 +39,7 @@ def test_an_exception_becomes_an_exit_status_and_a_message(
     assert capsys.readouterr().err.endswith(message)
 
 
+@pytest.mark.slow
 def test_the_help_describes_each_command(capsys: pytest.CaptureFixture[str]) -> None:
     status = main.run(["--help"])
     text = " ".join(capsys.readouterr().out.replace("│", " ").split())

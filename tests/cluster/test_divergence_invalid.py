@@ -38,6 +38,7 @@ def problems_after(cluster: SimulatedCluster, seconds: float) -> str:
     return cluster.run(read)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 def test_the_status_names_the_attribute_until_the_cause_is_removed(size: int) -> None:
     with unchecked(size) as cluster:

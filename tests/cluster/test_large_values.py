@@ -67,6 +67,7 @@ def test_a_follower_that_was_away_gets_large_values_without_an_election() -> Non
         cluster.run(scene)
 
 
+@pytest.mark.slow
 def test_a_command_that_is_too_large_for_an_entry_is_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -46,6 +46,7 @@ def test_a_new_cluster_of_mixed_releases_has_the_old_rules(old):
         assert (1, 0) == add(cluster)
 
 
+@pytest.mark.slow
 def test_a_member_that_never_answered_keeps_the_old_rules_but_delays_no_command_for_long():
     with SimulatedCluster(RuleCounts, checks_class=False) as cluster:
         cluster.sleep(1, until=lambda: all(e.is_in_cluster for e in cluster.world.nodes.values()))
@@ -57,6 +58,7 @@ def test_a_member_that_never_answered_keeps_the_old_rules_but_delays_no_command_
         assert (1, 1) == add(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [["n1"], ["n1", "n2", "n3"]])
 def test_the_rules_change_after_the_last_member_and_a_replay_keeps_the_old_ones(names):
     with cluster_with(**dict.fromkeys(names, FIRST_LEVEL)) as cluster:

@@ -239,6 +239,7 @@ async def test_stubs_follow_a_restore_from_their_cluster_and_over_it(site: Site)
     await assert_refused(older)
 
 
+@pytest.mark.slow
 async def test_a_cluster_remembers_a_limited_number_of_predecessors(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -48,6 +48,7 @@ async def test_the_exception_of_a_task_ends_the_node_with_a_traceback(
     assert f"{kind.__name__}: a bug" in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_follower_without_the_memory_for_a_fetched_snapshot_ends(
     cluster: NodeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

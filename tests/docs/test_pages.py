@@ -22,7 +22,7 @@ from tests.docs.pages import (
 from tools.chaos.__main__ import APP as CHAOS
 
 TUTORIAL = "docs/tutorial/cluster.md"
-SAMPLES = ("README.md", "docs/guides/remote-objects/shared-to-do-list.md")
+SAMPLES = ("docs/guides/remote-objects/shared-to-do-list.md",)
 EXECUTABLE = [
     pytest.param(name, marks=[pytest.mark.sample] if name in SAMPLES else [])
     for name, page in PAGES.items()

@@ -66,6 +66,7 @@ def test_the_errors_page_has_every_exception_with_its_bases_and_exit_status() ->
     assert real == {row[0]: row[1:3] for row in rows("errors")}
 
 
+@pytest.mark.slow
 def test_the_site_adds_every_command_to_the_cli_page() -> None:
     written = PAGES["docs/reference/cli.md"]
     headings = re.findall(r"^## liferaft (.*)", cli_reference.page(), re.MULTILINE)
@@ -76,10 +77,12 @@ def test_the_site_adds_every_command_to_the_cli_page() -> None:
     assert "`--address VALUE`" == rows("cli", "Connection options")[0][0]
 
 
+@pytest.mark.slow
 def test_the_cli_page_has_every_exit_status() -> None:
     assert list(ExitStatus) == [int(row[0]) for row in rows("cli", "Exit status")]
 
 
+@pytest.mark.slow
 def test_commands_in_the_text_of_all_pages_have_only_existing_options() -> None:
     sections = re.split(r"\n## liferaft ", cli_reference.page())
     for name, page in PAGES.items():
@@ -111,6 +114,7 @@ def test_the_configuration_page_has_every_keyword_with_its_default(
     assert real == {row[0]: row[1] for row in rows("configuration", section)}
 
 
+@pytest.mark.slow
 def test_the_configuration_page_has_every_node_option_variable_and_extra() -> None:
     source = "".join(file.read_text(encoding="utf-8") for file in ROOT.glob("src/**/*.py"))
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]

@@ -142,6 +142,7 @@ async def test_the_bad_network_returns_leaky_connections(address: str) -> None:
     assert isinstance(connection, liferaft.LeakySocket)
 
 
+@pytest.mark.slow
 def test_the_server_can_be_stopped_as_soon_as_it_has_printed_its_address() -> None:
     result = run_python("-c", TERMINATE_WHEN_READY, "127.0.0.1:0")
 

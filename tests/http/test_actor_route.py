@@ -16,6 +16,7 @@ from liferaft.testing import SimulatedCluster
 from tests.actors.harness import Probe, probes, simulated
 
 
+@pytest.mark.slow
 @simulated
 async def test_the_status_tells_whether_a_late_call_may_have_run(cluster: SimulatedCluster) -> None:
     gateway, body = Gateway(timeout=5), {"text": "a", "seconds": 10}

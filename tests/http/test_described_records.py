@@ -246,6 +246,7 @@ class Office:
         return item
 
 
+@pytest.mark.slow
 @with_class_or_description
 @pytest.mark.parametrize("method", ["mail", "parcel"])
 async def test_the_key_of_a_typed_dict_need_not_be_an_identifier(
@@ -306,6 +307,7 @@ class Shop:
         return OfStock(1)
 
 
+@pytest.mark.slow
 @with_class_or_description
 def test_the_openapi_document_has_each_class_of_one_name(is_described: bool) -> None:
     with gateway_for(Shop, is_described=is_described) as gateway:

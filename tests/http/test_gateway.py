@@ -403,6 +403,7 @@ async def test_a_gateway_follows_a_changed_interface_and_drops_no_field() -> Non
     assert [new.Item(1, 7)] == new.seen
 
 
+@pytest.mark.slow
 def test_objects_may_have_different_classes_of_the_same_name() -> None:
     def make(field: str) -> Any:
         class Owner:
@@ -421,6 +422,7 @@ def test_objects_may_have_different_classes_of_the_same_name() -> None:
     assert [["size"], ["count"]] == [schemas[each]["required"] for each in ("Quota", "c.Quota")]
 
 
+@pytest.mark.slow
 def test_the_openapi_document_describes_the_interface(gateway: Gateway) -> None:
     document = gateway.openapi()
 

@@ -44,6 +44,7 @@ async def test_a_child_ends_its_work_when_its_input_ends() -> None:
     assert ("ready", ["finished"], 0) == (first, rest, await child.wait())
 
 
+@pytest.mark.slow
 async def test_a_child_that_ignores_the_stop_request_is_killed() -> None:
     child = await ChildProcess.start(DEAF)
     await child.read_line()
@@ -98,6 +99,7 @@ async def test_the_stderr_of_a_child_is_appended_to_its_log(tmp_path: Path) -> N
     assert ["one", "two"] == log.read_text().splitlines()
 
 
+@pytest.mark.slow
 @pytest.mark.linux("the test waits for a pidfd")
 @pytest.mark.parametrize("is_paused", [False, True], ids=["running", "paused"])
 async def test_no_child_outlives_a_parent_that_is_killed(is_paused: bool) -> None:

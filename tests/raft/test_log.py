@@ -33,6 +33,7 @@ def test_the_empty_log_contains_index_0_of_term_0() -> None:
     assert (0, 0) == (log.last_index, log.last_term)
 
 
+@pytest.mark.slow
 @given(terms=TERMS)
 def test_term_at_returns_the_term_of_every_entry(terms: list[int]) -> None:
     log = log_of(*terms)
@@ -40,6 +41,7 @@ def test_term_at_returns_the_term_of_every_entry(terms: list[int]) -> None:
     assert [0, *terms] == [log.term_at(index) for index in range(len(terms) + 1)]
 
 
+@pytest.mark.slow
 @given(terms=TERMS, index=st.integers(0, 14), term=st.integers(0, 7))
 def test_last_at_or_below_equals_a_linear_search(terms: list[int], index: int, term: int) -> None:
     """Compared with a search entry by entry, as in Figure 2."""
@@ -49,6 +51,7 @@ def test_last_at_or_below_equals_a_linear_search(terms: list[int], index: int, t
     assert found[-1] == log_of(*terms).last_at_or_below(index, term)
 
 
+@pytest.mark.slow
 @given(terms=TERMS, other=TERMS)
 def test_logs_are_compared_by_last_term_then_by_length(terms: list[int], other: list[int]) -> None:
     """Section 5.4.1 (trap 4)."""
@@ -124,6 +127,7 @@ def test_a_late_write_does_not_make_replacing_entries_stable() -> None:
     assert log.stable_index == 3
 
 
+@pytest.mark.slow
 @given(sizes=st.lists(st.integers(0, 50), min_size=1), bytes_max=st.integers(1, 200))
 def test_a_piece_contains_all_entries_that_fit_and_at_least_one(
     sizes: list[int], bytes_max: int
@@ -237,6 +241,7 @@ def test_an_inconsistent_summary_is_rejected(summary: LogSummary) -> None:
         RaftLog(summary)
 
 
+@pytest.mark.slow
 @given(terms=TERMS)
 def test_runs_are_the_terms_without_duplicates(terms: list[int]) -> None:
     assert [0, *(term for term, _ in groupby(terms))] == [run.term for run in log_of(*terms).runs]

@@ -229,6 +229,7 @@ def test_the_leader_stays_if_all_voters_are_ineligible() -> None:
     assert ["a"] == leaders_with_ineligible(lead(), "abc")
 
 
+@pytest.mark.slow
 def test_a_preferred_voter_gets_the_leadership_back_only_when_it_is_eligible_again() -> None:
     cluster = lead()
     cluster.change("a", Configuration(voters=ABC, priorities=(("a", 2), ("b", 1))))

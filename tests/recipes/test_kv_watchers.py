@@ -48,6 +48,7 @@ async def end_all(watchers):
     await asyncio.wait([each.task for each in watchers])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @simulated("KeyValue")
 async def test_watchers_get_their_changes_at_once_and_can_always_resume(
@@ -152,6 +153,7 @@ async def test_a_change_that_is_dropped_at_once_ends_its_watch(cluster: Simulate
         await asyncio.wait_for(watcher.task, 1)
 
 
+@pytest.mark.slow
 @simulated("KeyValue")
 async def test_a_watcher_whose_page_ends_inside_a_revision_survives_its_compaction(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
@@ -174,6 +176,7 @@ async def test_a_watcher_whose_page_ends_inside_a_revision_survives_its_compacti
 AROUND = [b"a/0", b"a/2", *(bytes([each]) for each in b"bcdefghijklmnopqrstuvwxyz")]
 
 
+@pytest.mark.slow
 @simulated("KeyValue")
 async def test_an_exposed_watcher_gets_a_new_revision_before_compacted_changes_are_dropped(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch

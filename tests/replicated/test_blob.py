@@ -52,6 +52,7 @@ def cluster() -> Iterator[SimulatedCluster]:
         yield running
 
 
+@pytest.mark.slow
 def test_a_query_waits_for_a_slow_disk_without_an_election(cluster: SimulatedCluster) -> None:
     files = stub_of(cluster, Files)
     leader = str(cluster.leader)

@@ -9,6 +9,7 @@ from liferaft.replicated.command import CommandKind, Envelope, pack, unpack
 from tests.replicated.commands import ALICE, BOB, Log, encode_call
 
 
+@pytest.mark.slow
 @given(
     session=st.binary(min_size=16, max_size=16),
     wall_now=st.floats(allow_nan=False),

@@ -38,6 +38,7 @@ class Mixed:
     def touch(self) -> None: ...
 
 
+@pytest.mark.slow
 def test_every_value_becomes_json_and_a_damaged_file_is_refused(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

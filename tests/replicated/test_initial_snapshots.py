@@ -60,6 +60,7 @@ def sums(cluster):
     return [node.machine.objects["Till"].instance.sum for node in cluster.world.nodes.values()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_session", [False, True])
 def test_a_node_with_a_snapshot_starts_from_the_new_constructor(cluster, has_session):
     if has_session:
@@ -72,6 +73,7 @@ def test_a_node_with_a_snapshot_starts_from_the_new_constructor(cluster, has_ses
     assert [701, 701, 701] == sums(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_session", [False, True])
 def test_a_restored_cluster_starts_from_the_new_constructor(cluster, has_session):
     if has_session:
@@ -98,6 +100,7 @@ def test_a_node_that_must_copy_an_initial_state_gets_its_values():
     assert 5 == till.sum
 
 
+@pytest.mark.slow
 def test_a_command_that_changes_nothing_ends_the_initial_state(cluster):
     cluster.run(stub_of(cluster, Till).sell(0))
     restart(cluster, CentTill)

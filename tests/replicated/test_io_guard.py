@@ -152,6 +152,7 @@ class Replica:
         return joined(self.machine.execute_query(call))
 
 
+@pytest.mark.slow
 def test_the_error_names_the_line_and_the_place_for_such_code():
     replica = Replica()
 

@@ -69,6 +69,7 @@ def test_a_pause_counts_for_an_election_timeout_at_most() -> None:
 # In a cluster.
 
 
+@pytest.mark.slow
 def test_a_leader_whose_wall_clock_is_a_year_ahead_ends_no_lease_and_no_session() -> None:
     with SimulatedCluster({"lock": LeaseLock, "clocks": Clocks}, seed=1) as cluster:
         lock, idle = stub_of(cluster, LeaseLock, "lock"), stub_of(cluster, Clocks, "clocks")
@@ -143,6 +144,7 @@ def test_idle_time_counts_although_the_leader_dies() -> None:
         assert held.token < cluster.run(other.acquire("bob", 10.0)).token
 
 
+@pytest.mark.slow
 def test_idle_time_counts_for_a_class_that_reads_log_time_without_timers() -> None:
     with SimulatedCluster(Clocks, seed=3) as cluster:
         before, _ = cluster.run(stub_of(cluster, Clocks).read())

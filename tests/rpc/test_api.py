@@ -192,6 +192,7 @@ def test_serving_on_a_port_in_use_raises_and_leaves_no_resources() -> None:
         liferaft.serve(TodoList(), Todo, server.address)
 
 
+@pytest.mark.slow
 def test_a_deadline_limits_a_blocking_call() -> None:
     object_ = TodoList()
     with liferaft.serve(object_, Todo, "127.0.0.1:0") as server:

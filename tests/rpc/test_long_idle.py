@@ -44,6 +44,7 @@ class BankObject:
         return seconds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_an_idle_stub_keeps_its_connection_and_its_references(
     seed: int,

@@ -240,6 +240,7 @@ class HubClient:
             assert number == await self.random.choice(self.held).add(number)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 @pytest.mark.usefixtures("one_chance")
 async def test_every_call_gets_its_own_reply_and_no_reference_leaks(

@@ -234,6 +234,7 @@ def execute(machine: ReplicatedMachine, method: str, *arguments: object) -> Any:
     return decode_frame(joined(ledger.execute(Call(1, 1, "ledger", method, None, encoded))))
 
 
+@pytest.mark.slow
 def test_each_value_that_a_command_receives_can_be_restored_from_a_snapshot() -> None:
     original, restored = Ledger(), Ledger()
     first, second = ReplicatedMachine({"ledger": original}), ReplicatedMachine({"ledger": restored})

@@ -64,6 +64,7 @@ async def write(journal: Any, *, count: int, per_second: int) -> list[object]:
     return await asyncio.gather(*calls, return_exceptions=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "cloud", "seconds_max"),
     [("kill", Cloud(), 0.15), ("crash", Cloud(), 2.5), ("kill", WORST, 12), ("crash", WORST, 12)],
@@ -84,6 +85,7 @@ def test_writes_continue_after_the_end_of_the_leader(
     assert cluster.run(fail_over) < seconds_max
 
 
+@pytest.mark.slow
 def test_short_pauses_of_the_leader_cause_no_election(cluster: SimulatedCluster) -> None:
     leader = leader_of(cluster)
     for _ in range(5):
@@ -95,6 +97,7 @@ def test_short_pauses_of_the_leader_cause_no_election(cluster: SimulatedCluster)
     assert 1 == cluster.world.safety.elections
 
 
+@pytest.mark.slow
 def test_a_write_that_waits_for_ten_slow_syncs_causes_no_election(
     cluster: SimulatedCluster,
 ) -> None:
@@ -108,6 +111,7 @@ def test_a_write_that_waits_for_ten_slow_syncs_causes_no_election(
     assert 1 == cluster.world.safety.elections
 
 
+@pytest.mark.slow
 def test_a_transfer_succeeds_on_slow_networks_and_disks(cluster: SimulatedCluster) -> None:
     journal = connected(cluster, timeout=30)
     leader = leader_of(cluster)
@@ -126,6 +130,7 @@ def test_a_transfer_succeeds_on_slow_networks_and_disks(cluster: SimulatedCluste
     cluster.run(transfer)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout", [3.0, 1e18])
 def test_commands_wait_in_order_while_all_disks_stall(
     cluster: SimulatedCluster, timeout: float
@@ -145,6 +150,7 @@ def test_commands_wait_in_order_while_all_disks_stall(
     assert cluster.world.nodes[leader_of(cluster)].query_counts.refused_commands
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ends_leader", [False, True])
 def test_waiting_commands_delay_no_query_and_run_once_unless_cancelled(
     cluster: SimulatedCluster, *, ends_leader: bool
@@ -168,6 +174,7 @@ def test_waiting_commands_delay_no_query_and_run_once_unless_cancelled(
     assert list(range(200)) == sorted(cluster.replica(leader_of(cluster)).numbers)
 
 
+@pytest.mark.slow
 def test_deferred_commands_that_expire_do_not_delay_the_others(cluster: SimulatedCluster) -> None:
     journal = connected(cluster)
 

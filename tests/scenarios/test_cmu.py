@@ -45,6 +45,7 @@ async def assert_waits(*calls: "asyncio.Future[None]") -> None:
     assert set() == done
 
 
+@pytest.mark.slow
 @SEEDS
 def test_setup_and_initial_election(seed: int) -> None:
     """All nodes agree on one leader and one term, and keep both while there are no faults."""
@@ -59,6 +60,7 @@ def test_setup_and_initial_election(seed: int) -> None:
         assert before == after
 
 
+@pytest.mark.slow
 @SEEDS
 def test_re_election(seed: int) -> None:
     """A disconnected leader is replaced and returns as a follower; a minority elects no leader."""
@@ -82,6 +84,7 @@ def test_re_election(seed: int) -> None:
         lab.cluster.run(story)
 
 
+@pytest.mark.slow
 @SEEDS
 def test_basic_agree(seed: int) -> None:
     """Every node executes the commands in the same order."""
@@ -116,6 +119,7 @@ def test_fail_agree(seed: int) -> None:
         lab.cluster.run(story)
 
 
+@pytest.mark.slow
 @SEEDS
 def test_fail_no_agree(seed: int) -> None:
     """With three of five nodes disconnected, no call is answered; later each is executed once."""
@@ -136,6 +140,7 @@ def test_fail_no_agree(seed: int) -> None:
         lab.cluster.run(story)
 
 
+@pytest.mark.slow
 @SEEDS
 def test_rejoin(seed: int) -> None:
     """Two leaders are disconnected in turn, one with pending commands; each is executed once."""

@@ -152,6 +152,7 @@ def compilations_in_a_start(monkeypatch: pytest.MonkeyPatch, default: Any) -> in
     return len(hints)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("default", [None, []])
 def test_the_default_of_a_field_does_not_compile_its_records_again(
     monkeypatch: pytest.MonkeyPatch, default: Any

@@ -142,6 +142,7 @@ def test_a_server_refuses_even_a_name_that_it_has_imported() -> None:
             stub.add(Plugin(factory="json.dumps"))
 
 
+@pytest.mark.slow
 def test_the_sender_of_a_mail_or_a_job_is_refused() -> None:
     plugin = Plugin(factory="json.dumps")
 
@@ -213,6 +214,7 @@ class Notes:
     def note(self, data: Any) -> None: ...
 
 
+@pytest.mark.slow
 def test_a_codec_under_any_does_not_hide_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
     node = ReplicatedObject("Notes", Notes())
     monkeypatch.setitem(CODECS, Box, CustomCodec(Box, Box.content, Box))

@@ -257,6 +257,7 @@ def _interrupt(*_):
     raise KeyboardInterrupt
 
 
+@pytest.mark.slow
 def test_a_thread_waits_for_the_records_that_another_one_is_compiling(ring, monkeypatch):
     module = ring(3)
     codec = ValueCodec(Any, [module.R0, module.R1])

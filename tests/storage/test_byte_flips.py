@@ -34,6 +34,7 @@ def test_every_flipped_byte_of_the_identity_is_refused() -> None:
     assert tally.flips == tally.refused > 1000
 
 
+@pytest.mark.slow
 def test_the_check_detects_a_missing_entry() -> None:
     """A test of the check itself: it expects one entry more than was stored."""
     closed, _ = make_specimens(6)

@@ -201,6 +201,7 @@ SystemDisk().lock(sys.argv[1])
 """
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_a_released_lock_is_free_although_a_forked_copy_has_the_file_open(tmp_path: Path) -> None:
     program = [sys.executable, "-c", UNLOCKS_AFTER_A_FORK, str(tmp_path / "lock")]
@@ -208,6 +209,7 @@ def test_a_released_lock_is_free_although_a_forked_copy_has_the_file_open(tmp_pa
         assert 0 == process.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_lock_waits_for_the_forked_copy_of_an_ended_process(
     copy_of_an_ended_process: subprocess.Popen[bytes],

@@ -351,6 +351,7 @@ def hanging() -> Iterator[bytes]:
     yield b""
 
 
+@pytest.mark.slow
 async def test_a_hanging_copy_is_killed_and_the_next_one_gets_twice_the_time(
     copies: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -369,6 +370,7 @@ async def test_a_hanging_copy_is_killed_and_the_next_one_gets_twice_the_time(
             os.kill(copy, 0)
 
 
+@pytest.mark.slow
 async def test_a_dry_run_has_a_fixed_timeout_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("liferaft.storage.disk.STALL_TIMEOUT", 0.03)
     monkeypatch.setattr("liferaft.storage.disk.DRY_RUN_TIMEOUT", 0.02)
@@ -425,6 +427,7 @@ async def test_a_hanging_copy_ends_without_the_help_of_its_parent(
         await run_forked(lambda: next(hanging()), Progress(0.01))
 
 
+@pytest.mark.slow
 async def test_the_child_keeps_no_copy_of_the_blobs_in_memory() -> None:
     async def child_bytes() -> int:
         return int(await run_forked(lambda: b"%d" % resident_bytes(os.getpid())))

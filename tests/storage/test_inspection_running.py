@@ -100,6 +100,7 @@ def segments(disk: FaultyDisk) -> list[int]:
     return segment_numbers(disk.names(DIRECTORY))
 
 
+@pytest.mark.slow
 async def test_a_segment_created_during_the_inspection_is_found() -> None:
     before, after = await directory_after(20), await directory_after(30)
 
@@ -114,6 +115,7 @@ async def test_segments_dropped_during_the_inspection_are_no_damage() -> None:
     await assert_every_change_is_found(before, after)
 
 
+@pytest.mark.slow
 async def test_snapshots_replaced_during_the_inspection_are_no_damage() -> None:
     before = await directory_after(20, snapshots=(1, 2), is_compacted=False)
     after = await directory_after(20, snapshots=(3, 4), is_compacted=False)

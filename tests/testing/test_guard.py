@@ -59,6 +59,7 @@ def test_each_use_is_refused_before_the_local_cluster_starts(use: str) -> None:
         USES[use]()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", USES)
 def test_each_use_is_refused_in_a_simulation_without_a_worker(
     simulated_cluster: SimulatedClusterFactory, use: str

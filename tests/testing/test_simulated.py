@@ -27,6 +27,7 @@ class AsyncBank(Protocol):
     async def balances(self) -> dict[str, int]: ...
 
 
+@pytest.mark.slow
 def test_a_scenario_with_a_crash_of_the_leader(simulated_cluster: SimulatedClusterFactory) -> None:
     cluster = simulated_cluster(Bank, size=5, seed=7)
 

@@ -27,6 +27,7 @@ async def test_a_call_without_a_worker_fails_and_never_runs(cluster: SimulatedCl
     assert ["message", "later"] == await acall(probes["a"].note, "later")
 
 
+@pytest.mark.slow
 @simulated
 async def test_at_the_deadline_only_a_begun_call_continues(cluster: SimulatedCluster) -> None:
     cluster.worker([Probe])
@@ -54,6 +55,7 @@ async def test_the_call_of_a_paused_client_is_dropped_late(cluster: SimulatedClu
     assert [] == effects
 
 
+@pytest.mark.slow
 @simulated
 async def test_calls_that_failed_in_an_outage_do_not_run_after_it(
     cluster: SimulatedCluster,
@@ -72,6 +74,7 @@ async def test_calls_that_failed_in_an_outage_do_not_run_after_it(
     assert ["later"] == await acall(probes["a"].note, "later")
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_client_that_lost_its_lease_repeats_no_command(cluster: SimulatedCluster) -> None:
     cluster.worker([Probe])
@@ -99,6 +102,7 @@ async def test_a_busy_session_logs_no_renewals(cluster: SimulatedCluster) -> Non
     assert 5 == client.batch
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "frames"), [(0.1, 2), (0.9, 3), (3, 5)])
 def test_the_frames_of_a_call_grow_slowly_with_its_duration(seconds: float, frames: int) -> None:
     async def count(cluster: SimulatedCluster) -> int:
@@ -125,6 +129,7 @@ def test_the_frames_of_a_call_grow_slowly_with_its_duration(seconds: float, fram
         assert frames == cluster.run(count(cluster))
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_client_renews_at_once_after_a_long_pause(cluster: SimulatedCluster) -> None:
     cluster.worker([Probe])
@@ -171,6 +176,7 @@ async def test_a_query_does_not_join_one_that_has_read_already(cluster: Simulate
     assert ("[]", "['x']") == (await early, await late)
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_watch_continues_through_an_outage_and_a_deletion(
     cluster: SimulatedCluster,
@@ -190,6 +196,7 @@ async def test_a_watch_continues_through_an_outage_and_a_deletion(
     assert [] == await change
 
 
+@pytest.mark.slow
 @simulated
 async def test_messages_of_one_sender_keep_their_order(cluster: SimulatedCluster) -> None:
     cluster.worker([Probe])

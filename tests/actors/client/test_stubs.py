@@ -98,6 +98,7 @@ async def test_dead_letters_of_actors_are_retried_and_dropped(cluster: Simulated
     assert (["repaired"], []) == (await notes("c", 1), await notes("b"))
 
 
+@pytest.mark.slow
 @simulated
 async def test_failing_timers_and_messages_are_visible(cluster: SimulatedCluster) -> None:
     cluster.worker([Probe])

@@ -31,6 +31,7 @@ class Product:
         return self.stock
 
 
+@pytest.mark.slow
 def test_the_command_is_undone_and_the_error_names_the_limit():
     with LocalActors(Product):
         tea = liferaft.Actors(Product)["tea"]

@@ -157,6 +157,7 @@ async def test_the_state_has_only_the_tail_of_a_history(cluster: SimulatedCluste
     assert "defg" == await read() == await rooms["a"].peek(scripted(aread))
 
 
+@pytest.mark.slow
 @simulated
 async def test_pages_commit_and_are_undone_with_their_command(cluster: SimulatedCluster) -> None:
     def fail(room: Room) -> None:
@@ -212,6 +213,7 @@ class Journal:
         return self.lines[:]
 
 
+@pytest.mark.slow
 def test_a_class_with_a_history_also_runs_replicated() -> None:
     with SimulatedCluster(Journal) as cluster:
 
@@ -246,6 +248,7 @@ async def test_an_async_method_cannot_block_on_an_empty_history(cluster: Simulat
     assert ["", ""] == list(await asyncio.gather(rooms["a"].ado(scripted(aread)), read()))
 
 
+@pytest.mark.slow
 @simulated
 async def test_pages_follow_their_history_and_end_with_it(cluster: SimulatedCluster) -> None:
     def swap(room: Room) -> None:
@@ -267,6 +270,7 @@ async def test_pages_follow_their_history_and_end_with_it(cluster: SimulatedClus
     assert [] == await stored(cluster)
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_history_has_one_owner_and_one_type(cluster: SimulatedCluster) -> None:
     leaked: list[object] = []
@@ -287,6 +291,7 @@ async def test_a_history_has_one_owner_and_one_type(cluster: SimulatedCluster) -
     assert "abc" == await read()
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_query_whose_page_was_dropped_runs_again(cluster: SimulatedCluster) -> None:
     async def read_later(room: Room) -> str:
@@ -319,6 +324,7 @@ async def test_a_watch_reads_each_page_once(cluster: SimulatedCluster) -> None:
     assert 4 == added.call_count
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_read_waits_through_an_outage_until_the_time_limit(
     cluster: SimulatedCluster,
@@ -333,6 +339,7 @@ async def test_a_read_waits_through_an_outage_until_the_time_limit(
     assert worker.is_running
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_read_is_repeated_until_its_method_ends(cluster: SimulatedCluster) -> None:
     async def read_with_deadline(room: Room) -> str:
@@ -405,6 +412,7 @@ async def test_a_full_disk_quota_refuses_pages_but_no_drop(cluster: SimulatedClu
     assert 1 == len(await stored(cluster))
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_list_becomes_a_history_that_older_code_keeps(cluster: SimulatedCluster) -> None:
     class Bare(Scripted):
@@ -425,6 +433,7 @@ async def test_a_list_becomes_a_history_that_older_code_keeps(cluster: Simulated
     assert ("abcd", [(0, 1)]) == (await read(), await stored(cluster))
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_migration_reads_pages_before_an_async_method(cluster: SimulatedCluster) -> None:
     def louder(lines: History[str]) -> History[str]:
@@ -443,6 +452,7 @@ async def test_a_migration_reads_pages_before_an_async_method(cluster: Simulated
     assert [(0, 1)] == await stored(cluster)
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_renamed_history_keeps_its_pages_and_its_stored_name(
     cluster: SimulatedCluster,
@@ -512,6 +522,7 @@ class New(Scripted):
         self.lines: History[New.Line] = History()
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_page_loses_no_field_unless_it_has_its_default(cluster: SimulatedCluster) -> None:
     def stars(room: Any) -> Any:
@@ -541,6 +552,7 @@ def release(line: Any) -> type:
     )
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_class_that_cannot_read_the_pages_can_only_drop_them(
     cluster: SimulatedCluster,
@@ -568,6 +580,7 @@ async def test_a_class_that_cannot_read_the_pages_can_only_drop_them(
 KeyT = TypeVar("KeyT")
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_type_without_a_shape_is_checked_at_each_command(cluster: SimulatedCluster) -> None:
     old, new = (tuple.__class_getitem__((KeyT, each)) for each in (str, int))

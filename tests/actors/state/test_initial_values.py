@@ -51,6 +51,7 @@ async def read(cls, name, key="idle"):
         return await acall(liferaft.Actors(cls)[key].get, name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make", [lambda: uuid.uuid4().hex, liferaft.call_id, lambda: random.randrange(8)]
 )
@@ -92,6 +93,7 @@ def test_a_value_from_the_clock_varies_even_if_it_changes_slowly():
     assert {"opens", "fee"} == initial.constant.keys()
 
 
+@pytest.mark.slow
 @simulated
 async def test_actors_do_not_share_a_placeholder_that_has_become_an_id(cluster):
     await create("idle")
@@ -103,6 +105,7 @@ async def test_actors_do_not_share_a_placeholder_that_has_become_an_id(cluster):
         assert 32 == len(await acall(liferaft.Actors(cls)["idle"].get, "code"))
 
 
+@pytest.mark.slow
 def test_a_default_in_the_class_does_not_stand_in_for_a_varying_value():
     cls = cart({"code": ""}, code=lambda: uuid.uuid4().hex)
 
@@ -125,6 +128,7 @@ def test_a_class_with_a_snapshot_is_checked_too():
         assert voucher.get("code") == voucher.get("code")
 
 
+@pytest.mark.slow
 @simulated
 async def test_an_added_attribute_that_varies_is_not_shown_either(cluster):
     await create("idle")
@@ -133,6 +137,7 @@ async def test_an_added_attribute_that_varies_is_not_shown_either(cluster):
         await read(cart(code=lambda: uuid.uuid4().hex), "code")
 
 
+@pytest.mark.slow
 @simulated
 async def test_an_idle_actor_keeps_the_first_value_and_a_new_one_gets_the_present_value(cluster):
     await create("idle")
@@ -170,6 +175,7 @@ async def test_a_value_of_a_wrong_type_that_was_never_saved_is_forgotten(cluster
     assert set() == await read(cart(tags=set), "tags")
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_value_of_a_forgotten_version_is_forgotten(cluster):
     await create("idle")
@@ -181,6 +187,7 @@ async def test_a_value_of_a_forgotten_version_is_forgotten(cluster):
     assert 5 == await read(cart(fee=lambda: 9), "fee")
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_migration_converts_the_first_value(cluster):
     def in_cents(fee: int) -> int:
@@ -194,6 +201,7 @@ async def test_a_migration_converts_the_first_value(cluster):
     assert 1 == await read(cart(second, fee=lambda: 900, tip=lambda: 2), "tip")
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_value_from_the_key_stays_that_of_each_actor(cluster):
     def shout(owner: str) -> str:
@@ -209,6 +217,7 @@ async def test_a_value_from_the_key_stays_that_of_each_actor(cluster):
     assert "IDLE" == await read(cls, "name")
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_history_keeps_its_first_items_and_indexes(cluster):
     def release(text):
@@ -233,6 +242,7 @@ async def test_a_worker_from_before_the_strict_rules_has_its_values_remembered(c
     assert 5 == await read(cart(fee=lambda: 9), "fee")
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_value_beyond_the_limit_is_not_remembered(cluster):
     await create("idle")
@@ -242,6 +252,7 @@ async def test_a_value_beyond_the_limit_is_not_remembered(cluster):
     assert 5 == await read(cart(text=lambda: "b", fee=lambda: 9), "fee")
 
 
+@pytest.mark.slow
 @simulated
 async def test_the_limit_holds_for_all_values_together(cluster):
     await create("idle")

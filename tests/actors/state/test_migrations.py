@@ -168,6 +168,7 @@ def test_a_result_can_be_read_without_an_annotation_after_a_release_without_its_
     assert {"tags": "{'a'}"} == values_after(release({"tags": "aa"}), without, untyped)
 
 
+@pytest.mark.slow
 def test_a_parameter_of_the_type_any_reads_values_with_and_without_an_annotation() -> None:
     def total(price: Any) -> int:
         return len(price)

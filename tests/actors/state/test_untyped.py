@@ -421,6 +421,7 @@ def test_an_attribute_that_only_a_command_creates_needs_an_annotation() -> None:
         code.dump(actor)
 
 
+@pytest.mark.slow
 def test_a_record_fails_only_its_call_and_the_error_shows_the_annotation() -> None:
     with LocalActors(Box, allow_failures=True):
         box = boxes["a"]

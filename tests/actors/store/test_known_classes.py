@@ -70,6 +70,7 @@ def bench():
     return bench
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["shop", "baskets"])
 def test_a_renamed_class_is_refused_until_it_has_the_line_in_the_error(bench, place):
     with pytest.raises(ConfigurationError, match='write `liferaft_name = "Cart"` in Basket'):

@@ -117,6 +117,7 @@ def test_a_void_turn_needs_no_state(bench: Bench) -> None:
         assert [None] == [each.state for each in worker.turns()]
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_cold_state_delays_no_other_turn_and_each_turn_runs_once(
     cluster: SimulatedCluster,

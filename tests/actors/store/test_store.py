@@ -157,6 +157,7 @@ def test_a_timer_that_sets_itself_again_lets_the_mail_run(bench: Bench) -> None:
     assert ["call"] == methods(worker.turn())
 
 
+@pytest.mark.slow
 def test_a_call_does_not_wait_behind_many_alarms(bench: Bench) -> None:
     worker = Hand(bench, slots=1)
     for key in map(str, range(600)):
@@ -298,6 +299,7 @@ def test_a_deletion_refuses_the_running_method_and_waits_for_its_end(bench: Benc
     assert (None, (), ["new"]) == (turn.state, turn.timers, methods(turn))
 
 
+@pytest.mark.slow
 def test_no_failed_message_revives_a_deleted_actor(bench: Bench) -> None:
     worker = Hand(bench)
     for _ in range(600):
@@ -309,6 +311,7 @@ def test_no_failed_message_revives_a_deleted_actor(bench: Bench) -> None:
     assert ([], 0) == (worker.turns(), bench.store.quota().used_bytes)
 
 
+@pytest.mark.slow
 def test_a_deletion_in_progress_spares_the_failed_mail_of_a_new_actor(bench: Bench) -> None:
     worker = Hand(bench)
     for _ in range(600):

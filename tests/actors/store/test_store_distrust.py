@@ -264,6 +264,7 @@ def test_queries_and_waits_take_no_space_from_commands(bench: Bench) -> None:
     assert [] == bench.submit(mail())
 
 
+@pytest.mark.slow
 def test_a_day_of_ten_idempotency_keys_a_second_needs_a_fifth_of_the_quota(bench: Bench) -> None:
     def send_all() -> list[object]:
         answers = []

@@ -321,6 +321,7 @@ def test_a_lower_version_adds_no_type_to_a_higher_one() -> None:
     history.check("Box", release(int, step, other=lambda _: None), TypeComparison())
 
 
+@pytest.mark.slow
 def test_a_worker_with_another_type_waits_for_the_old_one_even_without_actors() -> None:
     clock = ManualClock(ActorStore())
     clock.stub.add_worker("old", {"Box": release(float)})

@@ -3,6 +3,8 @@
 import tracemalloc
 from unittest import mock
 
+import pytest
+
 from liferaft import asend
 from liferaft.actors.mail import BATCH_ITEMS_MAX, Done, Late, Report, Result
 from liferaft.actors.worker.outbox import Outbox
@@ -13,6 +15,7 @@ STATE_BYTES = 300_000
 MESSAGES = 20
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_backlog_retains_only_the_last_state_of_an_actor(cluster: SimulatedCluster) -> None:
     live_bytes: list[int] = []

@@ -272,6 +272,7 @@ async def test_a_flood_of_messages_ends_beyond_the_quota(cluster: SimulatedClust
     assert 85_000 < (await acall(store.quota)).used_bytes < 101_000
 
 
+@pytest.mark.slow
 @mock.patch.object(ActorStore, "INLINE_BYTES_MAX", 2**20)
 @simulated
 async def test_states_do_not_grow_beyond_the_excess_but_can_shrink(

@@ -190,6 +190,7 @@ async def test_the_time_limit_counts_for_each_method(cluster: SimulatedCluster) 
     assert ["a", "b", "c"] == await notes("a", 3) == effects
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_worker_without_its_lease_begins_no_further_mail(cluster: SimulatedCluster) -> None:
     await asend(probes["a"].slow, "slow", 9)
@@ -301,6 +302,7 @@ async def test_a_stopped_worker_waits_for_a_blocking_method(cluster: SimulatedCl
     assert not worker.is_running
 
 
+@pytest.mark.slow
 @simulated
 async def test_a_second_cancellation_interrupts_a_blocking_method(
     cluster: SimulatedCluster,
@@ -362,6 +364,7 @@ async def test_each_waiting_call_is_dropped_at_its_own_deadline(cluster: Simulat
     assert ["a", "b", "c"] == effects
 
 
+@pytest.mark.slow
 def test_a_worker_that_cannot_start_a_thread_ends_with_that_error() -> None:
     @simulated
     async def run(cluster: SimulatedCluster) -> None:

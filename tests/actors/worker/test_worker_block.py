@@ -68,6 +68,7 @@ async def test_a_cancellation_during_the_wait_stops_the_worker(cluster: Simulate
         await notes()
 
 
+@pytest.mark.slow
 def test_a_blocking_block_raises_a_refusal_before_it_begins(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -20,6 +20,7 @@ class GreeterObject:
         return f"hello {name}"
 
 
+@pytest.mark.slow
 def test_commands_connect_with_the_created_certificates_and_tokens(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -205,6 +205,7 @@ def test_a_violation_as_json(in_directory: Path, capsys: pytest.CaptureFixture[s
     assert report["command"].startswith("liferaft sim counter_of_a_user:Counter --seed 2")
 
 
+@pytest.mark.slow
 def test_the_trace_of_a_violation(in_directory: Path) -> None:
     status = run(shlex.split(f"{USER} --seed 2 --seconds 3 --trace out.html"))
 

@@ -348,6 +348,7 @@ async def test_the_address_of_a_member_is_accepted_only_for_its_replacement() ->
     assert 1 == len(targets)
 
 
+@pytest.mark.slow
 async def test_a_voter_with_a_full_disk_adds_no_failure_tolerance() -> None:
     """It answers heartbeats, and under light load it lacks only a few entries."""
     cluster = NodeCluster()
@@ -371,6 +372,7 @@ async def test_a_voter_with_a_full_disk_adds_no_failure_tolerance() -> None:
     assert ("behind", "disk_full", 0) == (member.state, member.problem.kind, listed.spare)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("iterations", [1, 2], ids=["queued", "appended"])
 async def test_a_change_waits_for_the_previous_one_and_keeps_its_result(iterations: int) -> None:
     cluster = NodeCluster()
@@ -387,6 +389,7 @@ async def test_a_change_waits_for_the_previous_one_and_keeps_its_result(iteratio
     await cluster.stop()
 
 
+@pytest.mark.slow
 async def test_a_change_is_refused_if_the_previous_one_does_not_end(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -407,6 +410,7 @@ async def test_a_change_is_refused_if_the_previous_one_does_not_end(
         await first
 
 
+@pytest.mark.slow
 async def test_a_change_with_an_unknown_outcome_is_logged_without_a_traceback(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -101,6 +101,7 @@ async def test_a_value_that_is_replaced_before_a_snapshot_is_never_written() -> 
         assert 0 == cluster.machines["n1"].blobs.unwritten_bytes
 
 
+@pytest.mark.slow
 async def test_a_value_stays_as_long_as_a_kept_snapshot_names_it() -> None:
     async with running() as cluster:
         await cluster.store(A1, B1)
@@ -197,6 +198,7 @@ async def test_a_node_that_cannot_write_its_values_stops_applying_and_the_others
         assert set(numbered(30)) == cluster.stored(slow)
 
 
+@pytest.mark.slow
 async def test_a_follower_fetches_only_the_values_that_it_lacks() -> None:
     async with running() as cluster:
         await cluster.store(A1, B1)
@@ -209,6 +211,7 @@ async def test_a_follower_fetches_only_the_values_that_it_lacks() -> None:
         assert file_id == cluster.disk("n3").file_id(path_of(B1))
 
 
+@pytest.mark.slow
 async def test_a_follower_asks_all_members_and_no_lost_value_stops_it() -> None:
     async with running() as cluster:
         await cluster.stop("n3")
@@ -222,6 +225,7 @@ async def test_a_follower_asks_all_members_and_no_lost_value_stops_it() -> None:
         assert ["values_lost"] == cluster.problems("n3")
 
 
+@pytest.mark.slow
 async def test_a_damaged_value_is_read_from_a_member_and_repaired() -> None:
     async with running() as cluster:
         await cluster.store(A1)
@@ -232,6 +236,7 @@ async def test_a_damaged_value_is_read_from_a_member_and_repaired() -> None:
         assert [] == cluster.problems("n1")
 
 
+@pytest.mark.slow
 async def test_a_repair_that_ends_after_the_deletion_of_its_value_leaves_no_file(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -257,6 +262,7 @@ async def test_a_repair_that_ends_after_the_deletion_of_its_value_leaves_no_file
         assert {A2, A3} == cluster.stored("n2")
 
 
+@pytest.mark.slow
 async def test_a_follower_finds_damage_without_a_query() -> None:
     async with running() as cluster:
         cluster.machines["n2"].blobs.limits = BlobLimits(scrub_pause=3)
@@ -266,6 +272,7 @@ async def test_a_follower_finds_damage_without_a_query() -> None:
         assert {A1} == cluster.stored("n2")
 
 
+@pytest.mark.slow
 async def test_a_node_finds_missing_values_at_its_start() -> None:
     async with running() as cluster:
         await cluster.store(A1)
@@ -290,6 +297,7 @@ async def test_a_voter_that_lacks_values_adds_no_failure_tolerance(
         assert 0 == (await admin_of(cluster.nodes["n1"]).members()).spare
 
 
+@pytest.mark.slow
 async def test_the_last_copy_is_not_removed_and_is_used_when_it_returns() -> None:
     async with running() as cluster:
         await cluster.store(A1, B1)
@@ -311,6 +319,7 @@ async def test_the_last_copy_is_not_removed_and_is_used_when_it_returns() -> Non
         assert ({A1, B1}, []) == (cluster.stored("n1"), cluster.problems("n1"))
 
 
+@pytest.mark.slow
 async def test_queries_ask_the_members_again_without_waiting_for_the_repair() -> None:
     async with running() as cluster:
         await cluster.store(A1)
@@ -403,6 +412,7 @@ async def test_a_value_that_only_an_outdated_state_names_is_not_called_lost() ->
         assert ["values_missing"] == cluster.problems("n3")
 
 
+@pytest.mark.slow
 async def test_a_cluster_with_few_writes_frees_its_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("liferaft.cluster.blobs.keeper.COLLECT_INTERVAL", 2)
     async with running() as cluster:
@@ -413,6 +423,7 @@ async def test_a_cluster_with_few_writes_frees_its_disk(monkeypatch: pytest.Monk
         assert {A2} == cluster.stored("n2")
 
 
+@pytest.mark.slow
 async def test_a_file_that_cannot_be_opened_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse() -> int:
         raise OSError(errno.EIO, "unable to open")

@@ -55,6 +55,7 @@ async def test_entries_from_before_a_restart_count_for_the_next_snapshot() -> No
     assert newest_valid(cluster.disks["n1"], "/data") is not None
 
 
+@pytest.mark.slow
 async def test_entries_wait_on_the_disk_of_a_node_that_applies_slowly(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

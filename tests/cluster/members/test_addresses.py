@@ -138,6 +138,7 @@ async def test_a_node_that_returns_at_another_address_takes_part_and_the_log_nam
     assert {"memory:elsewhere"} == known
 
 
+@pytest.mark.slow
 async def test_a_cluster_works_after_all_nodes_changed_their_addresses() -> None:
     cluster = await settled()
     await cluster.stop()
@@ -153,6 +154,7 @@ async def test_a_cluster_works_after_all_nodes_changed_their_addresses() -> None
     await cluster.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leader", ["n1", "n2"])
 async def test_two_nodes_with_new_addresses_find_each_other_through_the_third(leader: str) -> None:
     """Each of them knows only its own new address."""
@@ -190,6 +192,7 @@ async def test_two_nodes_with_the_same_name_are_logged(caplog: pytest.LogCapture
 # `--peers` compared with the members.
 
 
+@pytest.mark.slow
 async def test_a_peer_that_is_not_a_member_is_logged_with_the_command_that_adds_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -205,6 +208,7 @@ async def test_a_peer_that_is_not_a_member_is_logged_with_the_command_that_adds_
     assert "liferaft member add memory:n2 n4 memory:n4" in lines[0]
 
 
+@pytest.mark.slow
 async def test_a_member_that_was_taken_out_of_peers_is_logged_with_the_command_that_removes_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -264,6 +268,7 @@ def test_an_announced_address_that_only_the_node_can_use_is_ignored(
     assert is_taken == is_usable(announced, known)
 
 
+@pytest.mark.slow
 async def test_a_restart_at_the_previous_address_is_not_a_second_node(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

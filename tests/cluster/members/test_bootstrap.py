@@ -106,6 +106,7 @@ async def test_no_cluster_is_bootstrapped_before_all_initial_members_run(
     assert "node n3 at memory:n3 does not answer" in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_node_with_data_and_new_nodes_form_no_cluster_until_they_are_added(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -137,6 +138,7 @@ async def test_a_node_with_data_and_new_nodes_form_no_cluster_until_they_are_add
     assert [5, 5, 5] == lines
 
 
+@pytest.mark.slow
 async def test_a_node_with_a_replaced_disk_stops_with_advice_when_its_peers_return() -> None:
     cluster = NodeCluster()
     await cluster.start()
@@ -156,6 +158,7 @@ async def test_a_node_with_a_replaced_disk_stops_with_advice_when_its_peers_retu
     assert "replace n2 by a node with a new name" in str(failure)
 
 
+@pytest.mark.slow
 async def test_a_disk_that_is_replaced_before_the_bootstrap_does_not_hinder_it() -> None:
     cluster = NodeCluster()
     await cluster.start("n1", "n2")
@@ -185,6 +188,7 @@ async def test_a_node_that_was_removed_while_its_disk_was_lost_learns_of_its_rem
     assert isinstance(failure, Removed)
 
 
+@pytest.mark.slow
 async def test_nodes_with_different_peers_log_it_and_bootstrap_a_cluster_after_the_correction(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -203,6 +207,7 @@ async def test_nodes_with_different_peers_log_it_and_bootstrap_a_cluster_after_t
     assert "was started with other --peers (n2, n3) than this node (n1, n2, n3)" in caplog.text
 
 
+@pytest.mark.slow
 async def test_an_address_of_another_cluster_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     cluster, other = NodeCluster(), NodeCluster(1, cluster_name="payroll")
     other.network = cluster.network

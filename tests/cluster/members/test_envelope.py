@@ -34,6 +34,7 @@ class Traffic:
         return [code for _, code in self.codes]
 
 
+@pytest.mark.slow
 async def test_the_code_is_sent_until_it_is_confirmed(monkeypatch: pytest.MonkeyPatch) -> None:
     traffic = Traffic(monkeypatch)
     cluster = NodeCluster()

@@ -92,6 +92,7 @@ async def test_the_last_node_with_lost_writes_ends_and_keeps_them(
     assert 10 == cluster.machines[keeper].lines.count(b"lost")
 
 
+@pytest.mark.slow
 async def test_the_status_names_the_node_after_restarts_and_until_it_is_removed():
     cluster = NodeCluster()
     keeper = await lose_writes(cluster)
@@ -112,6 +113,7 @@ async def test_the_status_names_the_node_after_restarts_and_until_it_is_removed(
     assert [] == later
 
 
+@pytest.mark.slow
 async def test_each_later_start_is_refused_and_tells_the_members_again():
     cluster = NodeCluster()
     keeper = await lose_writes(cluster)
@@ -143,6 +145,7 @@ async def test_only_a_member_of_the_same_cluster_is_reported(is_same_cluster, na
     assert "/data/lost-writes" not in disk_of(cluster, "n1").paths()
 
 
+@pytest.mark.slow
 async def test_a_report_does_not_count_for_the_cluster_that_a_recovery_has_made():
     cluster = NodeCluster()
     keeper = await lose_writes(cluster)

@@ -20,6 +20,7 @@ async def running() -> NodeCluster:
     return cluster
 
 
+@pytest.mark.slow
 async def test_a_member_that_is_started_alone(caplog: pytest.LogCaptureFixture) -> None:
     cluster = await running()
     await cluster.stop()
@@ -31,6 +32,7 @@ async def test_a_member_that_is_started_alone(caplog: pytest.LogCaptureFixture) 
     assert 1 == caplog.text.count("--peers no longer names n2")
 
 
+@pytest.mark.slow
 async def test_a_new_address_of_a_member_that_did_not_move(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -45,6 +47,7 @@ async def test_a_new_address_of_a_member_that_did_not_move(
     assert 1 == caplog.text.count(f"--peers names {leader} at memory:typo, which has no effect")
 
 
+@pytest.mark.slow
 async def test_another_cluster_at_the_address_of_a_member(caplog: pytest.LogCaptureFixture) -> None:
     cluster, other = await running(), NodeCluster(1)
     await cluster.stop("n3")
@@ -74,6 +77,7 @@ async def test_an_initial_member_that_meets_a_cluster_with_the_same_names() -> N
     assert "Lost data directories" in str(failure)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_bootstrapped", [False, True])
 async def test_a_node_without_the_token_that_another_requires(
     caplog: pytest.LogCaptureFixture, tmp_path: Path, is_bootstrapped: bool

@@ -60,6 +60,7 @@ async def make_leaders_disk_stale(cluster: NodeCluster) -> tuple[NodeId, NodeId,
     return leader, behind, witness
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [0.0, 4.5])
 @pytest.mark.parametrize("seed", range(15))
 async def test_a_stale_node_and_a_lagging_one_elect_no_leader(

@@ -71,6 +71,7 @@ def test_a_cluster_logs_its_start_and_its_leader_and_then_nothing(lines: Lines) 
     assert 9 == len(first)
 
 
+@pytest.mark.slow
 def test_a_leader_logs_the_loss_of_its_majority_and_the_next_leader(
     cluster: SimulatedCluster, lines: Lines
 ) -> None:
@@ -103,6 +104,7 @@ def test_a_leader_that_removes_itself_logs_no_loss(cluster: SimulatedCluster, li
     assert "lost contact" not in "".join(lines.take())
 
 
+@pytest.mark.slow
 def test_an_isolated_follower_logs_its_isolation_once(
     cluster: SimulatedCluster, lines: Lines
 ) -> None:
@@ -144,6 +146,7 @@ def test_leadership_that_was_handed_over_is_not_a_fault(
     )
 
 
+@pytest.mark.slow
 @pytest.mark.looptime
 async def test_elections_without_end_do_not_fill_the_log(lines: Lines) -> None:
     cores = Cores(3)

@@ -111,6 +111,7 @@ def test_a_stopped_member_does_not_count_for_the_new_version(cluster: SimulatedC
     assert 200 == sell(cluster)
 
 
+@pytest.mark.slow
 def test_a_lower_version_does_not_start_even_after_a_crash(cluster: SimulatedCluster) -> None:
     roll(cluster, Second)
     cluster.kill("n1")
@@ -118,6 +119,7 @@ def test_a_lower_version_does_not_start_even_after_a_crash(cluster: SimulatedClu
         cluster.run(deploy(cluster, Till, "n1"))
 
 
+@pytest.mark.slow
 def test_a_new_version_executes_no_old_entry_and_is_migrated(
     cluster: SimulatedCluster,
 ) -> None:
@@ -146,6 +148,7 @@ def test_after_a_crash_a_new_version_replays_nothing(
     assert 210 == sell(cluster)
 
 
+@pytest.mark.slow
 def test_a_class_that_is_not_active_stores_no_snapshot(cluster: SimulatedCluster) -> None:
     """The old class might not be able to read it after the rollback."""
     roll(cluster, Second, "n1")
@@ -215,6 +218,7 @@ def test_after_a_crash_no_entry_is_replayed_in_a_new_environment(
     assert 300 == sell(cluster)
 
 
+@pytest.mark.slow
 def test_after_an_orderly_stop_all_nodes_may_start_in_a_new_environment(
     cluster: SimulatedCluster,
 ) -> None:

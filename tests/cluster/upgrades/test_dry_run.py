@@ -46,6 +46,7 @@ def replace_dry_runs(monkeypatch: pytest.MonkeyPatch, dry_run: Any) -> None:
     monkeypatch.setattr(Mount, "dry_run", lambda _disk, _steps: dry_run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cls", "cause"),
     [(Raising, r"ValueError.*'odd', in line \d+ of .*banks"), (Spoiling, r"Spoiling\.balances")],
@@ -110,6 +111,7 @@ class Negating(Checked):
     liferaft_migrations: ClassVar = {2: _negate}
 
 
+@pytest.mark.slow
 def test_a_migration_fails_if_the_class_cannot_restore_its_result() -> None:
     with SimulatedCluster({"Till": Checked}, checks_class=False) as cluster:
         call(cluster, "put", "1", 100)
@@ -118,6 +120,7 @@ def test_a_migration_fails_if_the_class_cannot_restore_its_result() -> None:
             roll(cluster, Negating, "n1")
 
 
+@pytest.mark.slow
 def test_a_dry_run_changes_nothing(cluster: SimulatedCluster) -> None:
     roll(cluster, Cents, "n1")
     assert {"1": 1} == cluster.replica("n1").balances

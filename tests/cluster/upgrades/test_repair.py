@@ -79,6 +79,7 @@ def problems(cluster: SimulatedCluster, node_id: str = "n1") -> list[str]:
     return [each.kind for each in cluster.world.nodes[node_id].status().problems]
 
 
+@pytest.mark.slow
 def test_the_status_names_the_invalid_value_and_its_repair(cluster: SimulatedCluster) -> None:
     [problem] = cluster.world.nodes["n1"].status().problems
 
@@ -87,6 +88,7 @@ def test_the_status_names_the_invalid_value_and_its_repair(cluster: SimulatedClu
     assert "add a migration" in problem.action
 
 
+@pytest.mark.slow
 def test_each_node_logs_an_invalid_state_once(caplog: pytest.LogCaptureFixture) -> None:
     with started() as cluster:
         store_a_float(cluster)
@@ -106,6 +108,7 @@ def test_snapshots_report_an_invalid_state_without_any_comparison() -> None:
         assert ["state_invalid"] == problems(cluster)
 
 
+@pytest.mark.slow
 def test_a_node_that_fetches_an_invalid_state_reports_it() -> None:
     settings = Settings(compare_interval=0, raft=RaftConfig(keep_entries=1))
     with SimulatedCluster({"Till": Euros}, settings=settings, checks_class=False) as cluster:
@@ -134,6 +137,7 @@ def test_a_migration_or_a_wider_annotation_repairs_the_state(
         assert {} == cluster.world.nodes[node_id].machine.migrations()
 
 
+@pytest.mark.slow
 def test_a_release_with_the_same_annotations_keeps_the_value(cluster: SimulatedCluster) -> None:
     roll(cluster, Edited)
     call(cluster, "ring")
@@ -143,6 +147,7 @@ def test_a_release_with_the_same_annotations_keeps_the_value(cluster: SimulatedC
     assert {"balances": {"1": 0.5}, "rings": 2} == vars(cluster.replica("n1"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cls", "reason"), [(Cents, "the migration failed"), (Extended, "it has no migration")]
 )
@@ -155,6 +160,7 @@ def test_a_release_that_leaves_the_state_invalid_stops_at_its_first_node(
     call(cluster, "ring")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", [Cents, Extended])
 def test_the_check_of_an_upgrade_refuses_a_wrong_repair(
     cluster: SimulatedCluster, cls: type
@@ -166,6 +172,7 @@ def test_the_check_of_an_upgrade_refuses_a_wrong_repair(
         _try_upgrade(machine, machine.applied_index + 1)
 
 
+@pytest.mark.slow
 def test_the_check_of_an_upgrade_says_that_the_state_stays_invalid(
     cluster: SimulatedCluster,
 ) -> None:
@@ -176,6 +183,7 @@ def test_the_check_of_an_upgrade_says_that_the_state_stays_invalid(
     assert "balances['1'] is invalid" in mismatch
 
 
+@pytest.mark.slow
 def test_the_leader_activates_no_other_annotations_for_an_invalid_state() -> None:
     with started() as cluster:
         call(cluster, "put", "1", 100)
@@ -188,6 +196,7 @@ def test_the_leader_activates_no_other_annotations_for_an_invalid_state() -> Non
         assert "migration_failed" in problems(cluster, cluster.run(cluster.wait_leader))
 
 
+@pytest.mark.slow
 def test_only_an_edit_of_a_class_with_a_hook_must_repair_the_state() -> None:
     with started(Hooked) as cluster:
         store_a_float(cluster)
@@ -198,6 +207,7 @@ def test_only_an_edit_of_a_class_with_a_hook_must_repair_the_state() -> None:
             roll(cluster, HookedAndEdited, "n1")
 
 
+@pytest.mark.slow
 def test_the_advice_changes_when_an_invalid_state_outgrows_the_limit(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -212,6 +222,7 @@ def test_the_advice_changes_when_an_invalid_state_outgrows_the_limit(
         roll(cluster, Rounding, "n1")
 
 
+@pytest.mark.slow
 def test_a_restarted_node_still_says_that_the_state_cannot_be_stored(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -273,6 +284,7 @@ def test_an_accepted_class_can_repair_a_state_that_has_outgrown_the_limit(
     assert [] == problems(cluster)
 
 
+@pytest.mark.slow
 def test_the_status_names_the_value_although_the_disk_fails() -> None:
     with started() as cluster, pytest.MonkeyPatch.context() as patch:
         patch.setattr(cluster.world.nodes["n1"].store, "take", Mock(side_effect=DiskFailed("no")))

@@ -84,6 +84,7 @@ def test_a_rolling_change_of_the_code_changes_no_earlier_result(cluster: Simulat
     assert [410, 410, 410] == [cluster.replica(node_id).sum for node_id in cluster.nodes]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [("n1", "n2", "n3"), ("n3", "n1", "n2"), ("n2", "n3", "n1")])
 def test_nodes_that_stop_one_after_the_other_under_load_leave_nothing_to_apply(
     cluster: SimulatedCluster, order: tuple[NodeId, ...]
@@ -154,6 +155,7 @@ def test_after_a_crash_of_all_nodes_changed_code_executes_nothing_without_a_deci
     assert [410, 410] == [cluster.replica(node_id).sum for node_id in ("n1", "n3")]
 
 
+@pytest.mark.slow
 def test_an_operator_can_accept_changed_code(cluster: SimulatedCluster) -> None:
     cluster.kill(*cluster.nodes)
     deploy(cluster, NewTill)
@@ -192,6 +194,7 @@ def test_a_node_with_the_old_code_neither_executes_nor_leads(cluster: SimulatedC
     assert "n3" != cluster.leader
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause", [0.0, 0.2, 1.0])
 def test_the_last_node_with_the_old_code_leaves_its_state_to_the_others(
     cluster: SimulatedCluster, pause: float
@@ -223,6 +226,7 @@ def test_a_source_that_has_ended_meanwhile_is_given_up_within_seconds(
     assert cluster.now - began < 10
 
 
+@pytest.mark.slow
 def test_without_a_majority_that_runs_the_same_code_no_commands_are_taken(
     cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -281,6 +285,7 @@ def make_poor(cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, *nodes
     monkeypatch.setattr(f"{__name__}.POOR", poor)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [False, True])
 def test_a_node_without_memory_for_a_command_takes_the_state_of_another(
     monkeypatch: pytest.MonkeyPatch, is_leader: bool
@@ -298,6 +303,7 @@ def test_a_node_without_memory_for_a_command_takes_the_state_of_another(
         cluster.run(cluster.wait_equal)
 
 
+@pytest.mark.slow
 def test_a_dead_member_does_not_delay_the_transfer_of_a_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -400,6 +406,7 @@ def test_the_decision_of_an_operator_survives_a_crash(single: SimulatedCluster) 
     assert 110 == single.run(stub_of(single, Till).total())
 
 
+@pytest.mark.slow
 def test_a_constructor_that_changes_before_the_first_command_counts_on_all_nodes() -> None:
     class FilledTill(OldTill):
         def __init__(self) -> None:
@@ -417,6 +424,7 @@ def test_a_constructor_that_changes_before_the_first_command_counts_on_all_nodes
         cluster.run(cluster.wait_equal)
 
 
+@pytest.mark.slow
 def test_a_node_that_ran_the_old_code_briefly_stops_only_after_its_state_was_copied(
     cluster: SimulatedCluster,
 ) -> None:
@@ -475,6 +483,7 @@ def test_changed_code_is_not_accepted_while_another_node_has_the_state(
     assert [300] * 3 == [cluster.replica(node_id).sum for node_id in cluster.nodes]
 
 
+@pytest.mark.slow
 def test_a_halted_follower_copies_no_state_of_a_later_term(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -2,6 +2,8 @@
 
 from unittest.mock import Mock
 
+import pytest
+
 import liferaft
 
 DAY = 24 * 60 * 60
@@ -28,6 +30,7 @@ class Subscription:
         charge(50, idempotency_key=f"subscription-{liferaft.key()}-{day}")
 
 
+@pytest.mark.slow
 def test_a_failed_day_keeps_its_dead_letter_while_the_billing_continues(local_actors, monkeypatch):
     service = Mock(side_effect=ConnectionError("the service is down"))
     monkeypatch.setitem(globals(), "charge", service)

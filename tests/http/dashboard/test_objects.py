@@ -32,6 +32,7 @@ async def test_readers_follow_the_leader(monkeypatch: pytest.MonkeyPatch) -> Non
     close.assert_awaited_once_with("127.0.0.1:1,127.0.0.1:2")
 
 
+@pytest.mark.slow
 def test_no_release_enters_the_log_while_an_older_node_may_read_it() -> None:
     async def release() -> list[int]:
         stub = await cluster.client().aconnect(Coordination, "Coordination")

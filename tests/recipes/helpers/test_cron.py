@@ -57,6 +57,7 @@ async def test_three_workers_with_different_clocks_fire_each_time_once(
     assert len(times) == len(set(times)) == results.count("ok") >= len(results) - 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("missed", "back_at", "days"),
     [
@@ -81,6 +82,7 @@ async def test_missed_times_follow_the_policy(
     assert ["skipped"] * (3 - len(days)) + ["ok"] * len(days) == history
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("day", "expected"),
     [("2027-03-28", "28 03:00:00 +0200"), ("2027-10-31", "31 02:30:00 +0200")],
@@ -126,6 +128,7 @@ def test_six_fields_keep_the_key_that_the_first_release_has_stored() -> None:
     assert "851686f505f912fb" == cron._definition.key
 
 
+@pytest.mark.slow
 @schedule
 async def test_a_failed_run_is_recorded_and_the_schedule_goes_on(cluster: SimulatedCluster) -> None:
     async def fail(_: Firing) -> None:
@@ -243,6 +246,7 @@ async def test_a_reader_leaves_the_definition_alone(cluster: SimulatedCluster) -
     assert "00:00" == f"{datetime.fromtimestamp(status.next_wall, UTC):%H:%M}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("missed", "skips"), [("skip", 3), ("once", 2), ("all", 0)])
 @schedule
 async def test_a_hung_run_is_logged_with_the_times_that_its_policy_skips(
@@ -266,6 +270,7 @@ async def test_a_hung_run_is_logged_with_the_times_that_its_policy_skips(
     hung.cancel()
 
 
+@pytest.mark.slow
 @schedule
 async def test_a_busy_worker_reports_nothing_while_another_is_free(
     cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
@@ -300,6 +305,7 @@ async def test_a_year_of_skipped_seconds_is_one_range_and_a_few_times(
     assert ("ok", "ok", 10) == (first.result, last.result, caplog.text.count("was skipped"))
 
 
+@pytest.mark.slow
 @schedule
 async def test_a_running_worker_adds_its_removed_schedule_again(cluster: SimulatedCluster) -> None:
     cron = AsyncCron("s", "* * * * * *", cluster=cluster.client())

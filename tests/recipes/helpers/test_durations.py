@@ -75,6 +75,7 @@ def test_each_helper_names_the_argument():
             cluster.sleep(WRONG[0])
 
 
+@pytest.mark.slow
 async def test_other_functions_name_the_argument(local_actors):
     node = liferaft.Node(Counter, data=":memory:")
     local = LocalCluster(1, objects=())

@@ -123,6 +123,7 @@ async def test_a_marked_run_that_awaits_something_cancelled_has_failed(
         await running
 
 
+@pytest.mark.slow
 @simulated("JobQueue")
 async def test_each_handler_begins_with_the_context_variables_of_its_worker(
     cluster: SimulatedCluster,
@@ -172,6 +173,7 @@ async def test_a_job_is_done_if_its_worker_is_cancelled_just_after_the_handler_h
         assert await jobs.job(job_id) is None
 
 
+@pytest.mark.slow
 @simulated("Coordination")
 async def test_a_deposed_leader_that_is_cancelled_just_after_its_return_does_not_stand_again(
     cluster: SimulatedCluster,
@@ -267,6 +269,7 @@ async def lose_during(cluster: SimulatedCluster, block: Any, cancel_before: floa
     return "cancelled" if task.cancelled() else type(task.exception()).__name__
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cancel_before", "end"), [(None, "LockLost"), (0, "cancelled"), (1, "cancelled")]
 )
@@ -319,6 +322,7 @@ async def test_a_cancelled_leader_that_hides_the_cancellation_does_not_stand_aga
     assert "cancelled" == await lose_during(cluster, lambda each: each.lead("boss", lead), 1)
 
 
+@pytest.mark.slow
 @simulated("JobQueue")
 async def test_an_expired_lease_counts_towards_the_last_attempt(cluster: SimulatedCluster) -> None:
     seen = []
@@ -335,6 +339,7 @@ async def test_an_expired_lease_counts_towards_the_last_attempt(cluster: Simulat
     assert [(2, True)] == seen
 
 
+@pytest.mark.slow
 @simulated("Coordination")
 async def test_a_cancelled_worker_in_a_block_stays_cancelled_after_a_loss(
     cluster: SimulatedCluster,
@@ -352,6 +357,7 @@ async def test_a_cancelled_worker_in_a_block_stays_cancelled_after_a_loss(
     assert "cancelled" == await lose_during(cluster, block, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_in_call", [True, False])
 @simulated("Coordination")
 async def test_sigterm_spares_only_the_election_of_a_running_method(

@@ -37,6 +37,7 @@ async def test_a_long_job_stays_with_its_worker(cluster: SimulatedCluster) -> No
         assert ({"to": "ann"}, 0) == (task.value, (await jobs.counts()).running)
 
 
+@pytest.mark.slow
 @job_queue
 async def test_a_worker_that_is_cut_off_stops_before_the_job_runs_again(
     cluster: SimulatedCluster,
@@ -67,6 +68,7 @@ async def test_a_cancelled_worker_gives_its_job_back_at_once(cluster: SimulatedC
             assert 1 == task.attempt
 
 
+@pytest.mark.slow
 @job_queue
 async def test_a_pool_continues_after_failures_and_a_job_wakes_one_worker(
     cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
@@ -92,6 +94,7 @@ async def test_a_pool_continues_after_failures_and_a_job_wakes_one_worker(
         await asyncio.wait([pool])
 
 
+@pytest.mark.slow
 @job_queue
 async def test_a_worker_that_is_cancelled_at_any_moment_uses_no_attempt(
     cluster: SimulatedCluster,
@@ -133,6 +136,7 @@ async def test_a_job_that_arrives_after_its_timeout_uses_no_attempt(
         assert 1 == await work_on_one(jobs, 0)
 
 
+@pytest.mark.slow
 @job_queue
 async def test_stop_lets_running_jobs_finish_and_a_leaked_cancellation_is_a_failure(
     cluster: SimulatedCluster,
@@ -249,6 +253,7 @@ async def test_a_job_that_was_done_during_an_outage_does_not_run_again(
         assert (list(range(4, 10)), []) == (runs, [job async for job in jobs.jobs()])
 
 
+@pytest.mark.slow
 @job_queue
 async def test_after_a_crash_each_job_runs_alone(cluster: SimulatedCluster) -> None:
     async def handle(task: Task) -> None:
@@ -313,6 +318,7 @@ async def test_a_job_of_another_type_fails_without_reaching_the_handler(
         assert [True, True] == ["got `int`" in job.error async for job in plain.dead_letters()]
 
 
+@pytest.mark.slow
 @job_queue
 async def test_the_calls_for_all_dead_letters_end_while_workers_fail(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch

@@ -14,6 +14,7 @@ from tests.recipes.harness import simulated
 coordination = simulated("Coordination")
 
 
+@pytest.mark.slow
 @coordination
 async def test_tasks_share_a_stored_semaphore_and_each_keeps_its_grant(
     cluster: SimulatedCluster,
@@ -36,6 +37,7 @@ async def test_tasks_share_a_stored_semaphore_and_each_keeps_its_grant(
         assert ([], False) == (await session.claims(), semaphore.is_acquired)
 
 
+@pytest.mark.slow
 @coordination
 async def test_acquire_returns_whether_the_lock_came_in_time(cluster: SimulatedCluster) -> None:
     async with AsyncSession(cluster.client()) as session:
@@ -62,6 +64,7 @@ async def test_a_reentrant_lock_counts_blocks_and_calls(cluster: SimulatedCluste
         assert [] == await session.claims()
 
 
+@pytest.mark.slow
 @coordination
 async def test_release_reports_a_missing_or_lost_grant(cluster: SimulatedCluster) -> None:
     async with AsyncSession(cluster.client()) as session:
@@ -80,6 +83,7 @@ async def test_release_reports_a_missing_or_lost_grant(cluster: SimulatedCluster
         assert await lock.acquire(blocking=False)
 
 
+@pytest.mark.slow
 @coordination
 async def test_a_task_that_has_lost_a_shared_lock_never_gets_the_grant_of_the_next(
     cluster: SimulatedCluster,
@@ -118,6 +122,7 @@ async def test_a_lock_is_acquired_only_in_the_task_that_holds_it(cluster: Simula
         assert not await asyncio.create_task(ask())
 
 
+@pytest.mark.slow
 def test_a_lock_is_acquired_only_in_the_thread_that_holds_it() -> None:
     with LocalActors(), Session() as session, ThreadPoolExecutor(1) as other:
         lock = session.lock("a")

@@ -15,6 +15,7 @@ from liferaft.testing.simulated import SimulatedCluster
 from tests.recipes.harness import simulated
 
 
+@pytest.mark.slow
 @simulated("JobQueue")
 async def test_a_job_of_a_plain_function_is_done_once(cluster: SimulatedCluster) -> None:
     handler = Mock()

@@ -40,6 +40,7 @@ async def test_four_processes_use_the_limit_and_no_period_has_more(
     assert commands(cluster) < 700
 
 
+@pytest.mark.slow
 @rate_limiter
 async def test_a_late_reply_neither_exceeds_the_limit_nor_loses_a_permit(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch

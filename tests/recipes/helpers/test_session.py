@@ -24,6 +24,7 @@ async def hold(session: AsyncSession, seconds: float, tokens: list[int] | None =
             assert tokens is None or tokens[-1] == grant.token, "there were two holders"
 
 
+@pytest.mark.slow
 @coordination
 async def test_a_lock_and_its_release_cost_two_commands(cluster: SimulatedCluster) -> None:
     async with AsyncSession(cluster.client()) as session:
@@ -100,6 +101,7 @@ async def test_a_holder_keeps_its_lock_through_elections_and_wrong_wall_clocks(
         assert await session.is_held("lock", grant.token)
 
 
+@pytest.mark.slow
 @coordination
 async def test_a_paused_holder_finds_out_from_its_own_clock(cluster: SimulatedCluster) -> None:
     client, grants = cluster.client(), list[Grant]()
@@ -138,6 +140,7 @@ async def test_a_claim_that_is_cancelled_at_any_moment_is_released(
             assert [] == await other.claims()
 
 
+@pytest.mark.slow
 @coordination
 async def test_timeouts_raise_and_leave_no_claim(cluster: SimulatedCluster) -> None:
     async with AsyncSession(cluster.client()) as session, session.lock("lock"):
@@ -152,6 +155,7 @@ async def test_timeouts_raise_and_leave_no_claim(cluster: SimulatedCluster) -> N
         assert [[]] == [name.waiters for name in await session.claims()]
 
 
+@pytest.mark.slow
 @coordination
 async def test_a_deadline_does_not_reach_the_renewals(cluster: SimulatedCluster) -> None:
     async with AsyncSession(cluster.client(), ttl=2) as session:
@@ -162,6 +166,7 @@ async def test_a_deadline_does_not_reach_the_renewals(cluster: SimulatedCluster)
         assert "connected" == session.state
 
 
+@pytest.mark.slow
 @coordination
 async def test_a_lock_is_reentrant_only_on_request_and_for_its_task(
     cluster: SimulatedCluster,
@@ -209,6 +214,7 @@ async def test_a_deposed_leader_is_cancelled_and_leads_again_later(
         assert await other.leader("scheduler") is None
 
 
+@pytest.mark.slow
 @coordination
 async def test_a_member_disappears_with_its_session_and_returns(cluster: SimulatedCluster) -> None:
     async with (
@@ -232,6 +238,7 @@ async def test_a_member_disappears_with_its_session_and_returns(cluster: Simulat
         assert [] == await values()
 
 
+@pytest.mark.slow
 @coordination
 async def test_a_double_barrier_is_entered_and_left_together(cluster: SimulatedCluster) -> None:
     times: list[int] = []
@@ -263,6 +270,7 @@ async def test_closing_releases_all_claims_and_ends_the_waits(cluster: Simulated
             await waiting
 
 
+@pytest.mark.slow
 @coordination
 async def test_closing_does_not_release_a_lock_that_another_task_still_uses(
     cluster: SimulatedCluster,

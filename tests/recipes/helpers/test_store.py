@@ -12,6 +12,7 @@ from tests.recipes.harness import cut_off, simulated
 key_value = simulated("KeyValue")
 
 
+@pytest.mark.slow
 @key_value
 async def test_results_have_the_type_of_the_key(cluster: SimulatedCluster) -> None:
     async with AsyncStore(cluster.client()) as store:
@@ -24,6 +25,7 @@ async def test_results_have_the_type_of_the_key(cluster: SimulatedCluster) -> No
         assert [True, False, True] == [await store.swap("k", old, "1") for old in (None, None, "1")]
 
 
+@pytest.mark.slow
 @key_value
 async def test_all_pages_of_a_prefix_have_one_revision(cluster: SimulatedCluster) -> None:
     async with AsyncStore(cluster.client()) as store:
@@ -81,6 +83,7 @@ async def test_a_lease_is_renewed_until_its_block_ends_or_it_is_lost(
         assert await other.get("alive") is None
 
 
+@pytest.mark.slow
 @simulated("KeyValue")
 async def test_a_ttl_ends_a_key_and_leaves_no_lease_behind(cluster: SimulatedCluster) -> None:
     async with AsyncStore(cluster.client()) as store:

@@ -49,6 +49,7 @@ def sales_without_fee(cluster: SimulatedCluster, sums: list[int]) -> int:
     return charges.count(1)
 
 
+@pytest.mark.slow
 @seeds
 def test_nodes_stop_in_any_order_under_load_and_start_with_edited_code(seed: int) -> None:
     """Some seeds start a node before the next one stops. Every fourth seed kills the nodes."""

@@ -22,6 +22,7 @@ from tests.support.stubs import stub_of
 YEAR = 365 * 86_400.0
 
 
+@pytest.mark.slow
 @sized_seeds
 def test_an_idle_hour_counts_although_the_leader_dies(
     seed: int, monkeypatch: pytest.MonkeyPatch
@@ -79,6 +80,7 @@ def test_no_renewed_lease_ends_after_all_nodes_were_paused_for_a_minute(seed: in
         assert {} == cluster.replica("n1").ended_at
 
 
+@pytest.mark.slow
 @seeds
 def test_a_holder_stops_before_the_next_token_exists_on_a_fast_leader(seed: int) -> None:
     with SimulatedCluster(Leases, seed=seed, settings=settings_of(seed)) as cluster:
@@ -119,6 +121,7 @@ def test_a_holder_stops_before_the_next_token_exists_on_a_fast_leader(seed: int)
         assert cluster.now < called_at + seconds
 
 
+@pytest.mark.slow
 @seeds
 def test_a_renewal_around_the_due_time_either_moves_the_end_or_is_refused(seed: int) -> None:
     with SimulatedCluster(Leases, seed=seed, settings=settings_of(seed)) as cluster:
@@ -152,6 +155,7 @@ def test_a_renewal_around_the_due_time_either_moves_the_end_or_is_refused(seed: 
             assert is_renewed or round(replica.ended_at[name] - due, 6) >= 0
 
 
+@pytest.mark.slow
 @sized_seeds
 def test_20000_leases_end_in_one_entry_without_an_election(seed: int) -> None:
     count = 20_000 if is_full_size(seed) else 500
@@ -176,6 +180,7 @@ def test_20000_leases_end_in_one_entry_without_an_election(seed: int) -> None:
         cluster.run(cluster.wait_equal)
 
 
+@pytest.mark.slow
 @seeds
 def test_a_wall_clock_a_year_ahead_affects_no_lease_session_or_comparison(seed: int) -> None:
     settings = replace(settings_of(seed, election_timeout=0.5), compare_interval=1.0)

@@ -8,6 +8,7 @@ from liferaft.testing.simulated import SimulatedCluster
 from tests.support.stubs import stub_of
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_lost_majority_is_reported_with_the_reason_for_each_node(seed: int) -> None:
     async def scenario() -> None:
@@ -31,6 +32,7 @@ def test_a_lost_majority_is_reported_with_the_reason_for_each_node(seed: int) ->
         cluster.run(scenario())
 
 
+@pytest.mark.slow
 def test_paused_nodes_do_not_hide_the_one_that_answers() -> None:
     with SimulatedCluster(KeyValue) as cluster:
         cluster.run(cluster.wait_leader())
@@ -43,6 +45,7 @@ def test_paused_nodes_do_not_hide_the_one_that_answers() -> None:
         cluster.resume("n2")
 
 
+@pytest.mark.slow
 def test_a_client_of_a_cut_off_node_is_not_told_that_the_cluster_lacks_a_leader() -> None:
     with SimulatedCluster(KeyValue) as cluster:
         leader = cluster.run(cluster.wait_leader())

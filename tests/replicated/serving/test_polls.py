@@ -59,6 +59,7 @@ def test_only_a_poll_is_answered_without_the_followers(
     assert not is_answered_soon(cluster, board.text("a"))
 
 
+@pytest.mark.slow
 def test_a_former_leader_redirects_a_poll(cluster: SimulatedCluster, board: Any) -> None:
     former = str(cluster.leader)
     others = [node for node in cluster.nodes if node != former]

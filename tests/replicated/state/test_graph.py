@@ -474,6 +474,7 @@ def test_the_limit_counts_more_than_the_size_of_a_value(
         snapshot_of(Unordered(), value)
 
 
+@pytest.mark.slow
 def test_the_search_of_global_variables_counts_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graph, "MEMORY_BYTES_MAX", 2**20)
     monkeypatch.setattr(LOG, "table", TABLE, raising=False)  # The search ends at a library.

@@ -121,6 +121,7 @@ def test_a_leader_whose_class_is_not_active_refuses_no_arguments(cluster: Simula
         cluster.run(by_name(till, price=1, rebate=1))
 
 
+@pytest.mark.slow
 def test_an_edit_without_a_new_version_can_change_signatures(cluster: SimulatedCluster) -> None:
     cluster.run(deploy(cluster, Edited, *cluster.nodes))
     cluster.run(stub_of(cluster, Edited, timeout=30).sell(rebate=1))
@@ -164,6 +165,7 @@ def test_a_batch_of_calls_by_name_is_checked_before_it_enters_the_log(
     assert before == leader.driver.applied_index
 
 
+@pytest.mark.slow
 def test_a_field_that_a_client_left_out_has_the_default_of_the_active_class() -> None:
     source = """
         class Sale(msgspec.Struct, omit_defaults=True):

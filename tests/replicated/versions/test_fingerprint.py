@@ -117,6 +117,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> str:
     return fingerprint(tmp_path_factory.mktemp("original"), SHOP, RULES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after"),
     [
@@ -134,6 +135,7 @@ def test_text_without_effect_does_not_change_the_fingerprint(
     assert fingerprint(tmp_path / "other place", SHOP.replace(before, after), RULES) == original
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after"),
     [
@@ -154,6 +156,7 @@ def test_a_change_of_the_class_or_its_dependencies_changes_the_fingerprint(
     assert fingerprint(tmp_path, SHOP.replace(before, after), RULES) != original
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after"),
     [

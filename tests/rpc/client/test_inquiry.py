@@ -204,6 +204,7 @@ async def test_the_client_ignores_the_inquiry_if_its_server_responds_again() -> 
         assert 1 == len(found[A].asked)
 
 
+@pytest.mark.slow
 async def test_many_calls_cause_no_more_inquiries_than_one() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)

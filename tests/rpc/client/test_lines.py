@@ -178,6 +178,7 @@ def test_a_call_on_a_line_leaves_room_for_its_claim(scene: Scene) -> None:
 # Threads.
 
 
+@pytest.mark.slow
 @OBJECTS
 def test_threads_can_share_a_stub_and_other_clients_are_served(
     scene: Scene, served: Any, threads: Any
@@ -532,6 +533,7 @@ def test_a_method_on_a_line_can_stop_its_server_and_still_reply(scene: Scene) ->
 # Deadlines and cancellation.
 
 
+@pytest.mark.slow
 @KINDS
 def test_a_call_on_a_line_is_cancelled_at_its_deadline(scene: Scene) -> None:
     tally = scene.start()

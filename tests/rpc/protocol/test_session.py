@@ -169,6 +169,7 @@ def test_the_retransmission_interval_starts_at_a_default_and_follows_the_round_t
     assert pytest.approx(0.3) == round_trip.interval
 
 
+@pytest.mark.slow
 @given(st.lists(st.floats(0, 1000), min_size=1))
 def test_the_interval_stays_within_its_bounds(samples: list[float]) -> None:
     round_trip = RoundTripTime()

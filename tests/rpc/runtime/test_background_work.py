@@ -152,6 +152,7 @@ async def test_the_gateway_keeps_the_deadline_of_a_cancelled_method() -> None:
     assert [None] != times_left()
 
 
+@pytest.mark.slow
 @simulated
 async def test_the_query_of_an_actor_lifts_its_deadline(cluster: SimulatedCluster) -> None:
     class Reader:

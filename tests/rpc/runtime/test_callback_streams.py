@@ -194,6 +194,7 @@ async def test_cancelling_a_call_closes_the_stream_of_its_callback() -> None:
         assert not +here.is_open.count
 
 
+@pytest.mark.slow
 async def test_an_idle_stream_stays_open_while_both_sides_are_connected() -> None:
     async with Scene(timeout=1e6) as here:
         assert 2 == await here.reader.read(here.feed, 2, 180.0)

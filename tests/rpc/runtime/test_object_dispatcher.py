@@ -421,6 +421,7 @@ async def test_a_negative_number_of_threads_is_refused() -> None:
         ObjectDispatcher(CounterObject(), Interface.of(Counter), threads=-1)
 
 
+@pytest.mark.slow
 async def test_an_adapter_gets_no_arguments_with_too_many_items() -> None:
     class Rows:
         def fill(self, rows: list[dict[str, int]]) -> None: ...

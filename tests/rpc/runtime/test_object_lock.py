@@ -535,6 +535,7 @@ class Full(Exception):
     events: list[str]
 
 
+@pytest.mark.slow
 async def test_an_exception_is_encoded_before_the_next_call_changes_it() -> None:
     class Failing(Table):
         @liferaft.raises(Full)
@@ -981,6 +982,7 @@ async def test_the_gateway_runs_a_concurrent_method_beside_another_call(
         assert 200 == (await call).status_code
 
 
+@pytest.mark.slow
 def test_a_worker_with_the_socket_does_not_mix_serial_and_concurrent_calls() -> None:
     serial: set[int] = set()
     concurrent: set[int] = set()
@@ -995,6 +997,7 @@ def test_a_worker_with_the_socket_does_not_mix_serial_and_concurrent_calls() -> 
     assert serial.isdisjoint(concurrent)
 
 
+@pytest.mark.slow
 async def test_a_concurrent_method_that_calls_its_busy_object_is_no_deadlock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -118,6 +118,7 @@ async def no_row() -> AsyncIterator[int]:
     yield 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["export", "export_mapped", "aexport", "upload", "aupload"])
 async def test_the_rollback_of_a_stream_leaves_another_write_alone(shop: Shop, method: str) -> None:
     async with served(shop) as stub:
@@ -149,6 +150,7 @@ async def test_no_call_runs_between_a_method_and_its_first_item(shop: Shop) -> N
         await count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["export", "export_mapped", "aexport"])
 @pytest.mark.parametrize("stall", ["http.response.start", "http.response.body"])
 @pytest.mark.parametrize("leaves", [True, False])
@@ -188,6 +190,7 @@ async def test_the_gateway_keeps_the_object_until_the_client_leaves_or_stalls(
     assert 1 == shop.count()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["export_invalid", "export_failing"])
 async def test_the_rollback_after_an_error_leaves_another_write_alone(
     shop: Shop, method: str

@@ -180,6 +180,7 @@ async def test_a_slow_reader_blocks_the_writer() -> None:
         assert object_.given > given_at_first
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["closed", "dropped"])
 async def test_closing_the_reader_stops_the_writer(way: str) -> None:
     network, object_ = MemoryNetwork(), FeedObject()
@@ -223,6 +224,7 @@ async def _read_all(stream: AsyncIterator[Any], found: list[Any] | None = None) 
         await asyncio.sleep(0)
 
 
+@pytest.mark.slow
 async def test_a_method_that_stops_reading_closes_the_iterator_of_the_client() -> None:
     network, given = MemoryNetwork(), Given([1] * 1_000_000)
     async with serving(network, FeedObject(), Feed), connected(network, Feed) as feed:

@@ -48,6 +48,7 @@ def run(work: Any) -> Any:
         return runner.run(work)
 
 
+@pytest.mark.slow
 async def test_an_async_method_is_an_endpoint_for_fastapi() -> None:
     async with await liferaft.aserve(Shop(), Shop, "127.0.0.1:0") as server:
         shop = await liferaft.aconnect(Shop, server.address)

@@ -184,6 +184,7 @@ def method(name: str = "run", *, parameter: str = "x", result: Any = None) -> An
     )
 
 
+@pytest.mark.slow
 def test_an_interface_made_from_its_description_has_the_same_signatures() -> None:
     made = Interface.of(interface_class(carried(Everything)))
 

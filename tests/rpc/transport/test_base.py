@@ -206,6 +206,7 @@ class TestEnd:
 
 
 class TestPressure:
+    @pytest.mark.slow
     async def test_sending_pauses_above_the_high_water_mark_and_resumes_below_the_low_one(
         self, pair: tuple[Transport, Transport]
     ) -> None:

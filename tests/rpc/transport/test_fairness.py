@@ -238,6 +238,7 @@ async def test_batches_do_not_wait_for_credit_but_share_the_limit_of_a_round() -
     assert [size] == clients[2].shares
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [100, 500])
 async def test_many_waiting_connections_are_all_served_while_another_is_active(count: int) -> None:
     scheduler, floods = scheduler_with(Clock()), [Flood() for _ in range(count)]

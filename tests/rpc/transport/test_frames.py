@@ -32,6 +32,7 @@ def split(stream: bytes, cuts: list[int]) -> list[bytes]:
     return [frame for chunk in chunks for frame in splitter.feed(chunk)]
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(
     frames=st.lists(st.binary(min_size=1, max_size=40), max_size=12),
@@ -56,6 +57,7 @@ def test_the_length_prefix_is_big_endian() -> None:
     assert b"\x00\x00\x01\x02" + b"x" * 258 == encode_frame(b"x" * 258, FRAME_BYTES_MAX)
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(
     length=st.one_of(st.just(0), st.integers(min_value=FRAME_BYTES_MAX + 1, max_value=2**32 - 1)),

@@ -140,6 +140,7 @@ class TestChance:
 
 
 class TestDelay:
+    @pytest.mark.slow
     async def test_delays_are_uniformly_distributed(self) -> None:
         line = Line(Leak(delay_min=0.010, delay_max=0.030))
         line.direction.take(numbered(5000))

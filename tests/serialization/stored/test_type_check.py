@@ -135,6 +135,7 @@ def test_a_snapshot_has_a_list_of_events() -> None:
     assert EVENTS == new.events
 
 
+@pytest.mark.slow
 @simulated
 async def test_an_actor_migrates_a_list_of_one_class_in_place(cluster: SimulatedCluster) -> None:
     class First:

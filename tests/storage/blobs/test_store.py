@@ -52,6 +52,7 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "blobs" / "1.sqlite"
 
 
+@pytest.mark.slow
 def test_values_are_stored_listed_and_deleted(store: BlobStore) -> None:
     values = make_values(1100, 10)  # more than one statement takes
     ids = sorted(values)

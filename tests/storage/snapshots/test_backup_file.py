@@ -19,6 +19,7 @@ async def incomplete_backup() -> bytes:
     return content
 
 
+@pytest.mark.slow
 async def test_a_backup_of_any_other_length_is_damaged() -> None:
     content = await incomplete_backup()
 

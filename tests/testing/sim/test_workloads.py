@@ -66,6 +66,7 @@ def test_a_workload_that_waits_for_ever_neither_hangs_nor_fails() -> None:
     assert {"still waiting"} == set(run_seed(0, waiting).outcomes)
 
 
+@pytest.mark.slow
 def test_a_forgotten_changed_is_found() -> None:
     forgetful = options(f"{BOARD}:Board", workload=f"{BOARD}:forgetful_workload", invariant="")
 
@@ -80,6 +81,7 @@ def test_the_same_seed_gives_the_same_run_of_a_users_class() -> None:
     assert run() == run()
 
 
+@pytest.mark.slow
 def test_a_class_that_breaks_its_invariant_is_found() -> None:
     failure = first_failure(options(f"{BANKS}:LossyBank"))
 
@@ -89,12 +91,14 @@ def test_a_class_that_breaks_its_invariant_is_found() -> None:
     assert f"--invariant {BANK}:no_money_lost" in failure.command
 
 
+@pytest.mark.slow
 def test_a_class_that_is_not_deterministic_is_found_by_comparing_the_replicas() -> None:
     failure = first_failure(options(f"{BANKS}:NondeterministicBank", profile="calm", invariant=""))
 
     assert "equal replicas" == failure.violated_property
 
 
+@pytest.mark.slow
 def test_an_invariant_may_return_false_instead_of_raising() -> None:
     failure = first_failure(options(invariant=f"{BANKS}:always_false", profile="calm"))
 

@@ -111,6 +111,7 @@ def followers(world: World, leader: NodeId) -> list[NodeId]:
     return [node_id for node_id in world.node_ids if node_id != leader]
 
 
+@pytest.mark.slow
 def test_a_majority_of_disks_stays_undamaged() -> None:
     async def scenario(world: World, leader: NodeId) -> None:
         one, other, third, _ = followers(world, leader)

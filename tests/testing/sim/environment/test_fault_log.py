@@ -80,6 +80,7 @@ class FailsAtEnd(BuiltinWorkload):
         raise InvariantViolated("pessimism: nothing is ever right")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workload", [AlwaysFails, FailsAtEnd])
 def test_a_violation_is_recorded_at_the_time_of_its_detection(
     workload: type[BuiltinWorkload],

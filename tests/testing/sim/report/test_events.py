@@ -87,6 +87,7 @@ def test_the_remaining_message_types_can_be_traced(message: Message) -> None:
     assert (2, message.source, message.target) == (traced.term, traced.source, traced.target)
 
 
+@pytest.mark.slow
 def test_every_message_that_arrives_was_sent_before() -> None:
     transitions: list[Transition] = []
     recorder = TransitionRecorder(transitions.append)

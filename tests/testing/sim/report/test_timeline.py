@@ -181,6 +181,7 @@ def test_the_page_of_a_successful_run_shows_no_violation(run: Recorded) -> None:
     assert ("", None) == (run.data["violation"], run.data["violatedAt"])
 
 
+@pytest.mark.slow
 def test_the_page_of_a_failed_run_names_the_violation_and_its_time(failed: Recorded) -> None:
     assert failed.failure is not None
     (told,) = (event for event in failed.data["events"] if event[1] == "violation")
