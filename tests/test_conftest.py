@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[1]
 SLOW = "slow and not sample and not second_tier"
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.processes
 @pytest.mark.parametrize(("options", "status"), [((), 0), (("--fail-on-skip",), 1)])
 def test_a_skipped_test_fails_only_with_the_option(
@@ -44,7 +44,7 @@ def collect(
     )
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.processes
 def test_make_test_does_not_import_the_tests_of_an_add_on(tmp_path: Path) -> None:
     done = collect(tmp_path, "addons/shop/tests", "import not_installed", "not slow or sample")
@@ -52,7 +52,7 @@ def test_make_test_does_not_import_the_tests_of_an_add_on(tmp_path: Path) -> Non
     assert pytest.ExitCode.NO_TESTS_COLLECTED == done.returncode, done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.processes
 @pytest.mark.parametrize("folder", ["addons/shop/tests", "tests/tools"])
 @pytest.mark.parametrize(("marks", "test"), [(SLOW, "kept"), ("second_tier", "plain")])
@@ -66,7 +66,7 @@ def test_the_tests_of_add_ons_and_tools_are_in_the_second_tier_without_a_mark(
     assert [test] == re.findall(r"::test_(\w+)", done.stdout)
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.processes
 def test_make_test_leaves_out_the_second_tier(tmp_path: Path) -> None:
     source = "import pytest\n@pytest.mark.second_tier\ndef test_it(): pass"
@@ -76,7 +76,7 @@ def test_make_test_leaves_out_the_second_tier(tmp_path: Path) -> None:
     assert pytest.ExitCode.NO_TESTS_COLLECTED == done.returncode, done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("marks", "seeds"), [("not slow or sample", ["0", "1"]), (SLOW, ["2", "3"])]
@@ -89,7 +89,7 @@ def test_the_later_seeds_of_a_test_are_slow(marks: str, seeds: list[str], tmp_pa
     assert seeds == re.findall(r"test_it\[(\d)\]", done.stdout)
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.processes
 def test_a_sample_that_neither_target_would_run_is_refused(tmp_path: Path) -> None:
     source = "import pytest\n@pytest.mark.sample\ndef test_it(): pass"

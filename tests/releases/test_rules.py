@@ -10,7 +10,7 @@ from tests.docs.pages import wait_until
 from tests.releases.installations import PRESENT, RUN_TIMEOUT, kill
 from tests.releases.programs.prices import Prices
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = [pytest.mark.second_tier, pytest.mark.processes]
 
 
 @pytest.mark.parametrize("first_leader", ["n1", "n3"], ids=["present leader", "leader of 0.1.0"])

@@ -116,7 +116,7 @@ def test_the_schedules_have_every_kind_of_fault() -> None:
     assert set() == {*KINDS, *membership.KINDS, *upgrades.KINDS} - drawn
 
 
-@pytest.mark.slow
+@pytest.mark.second_tier
 @pytest.mark.timeout(900)
 def test_every_kind_of_fault_is_injected_and_nearly_every_mark_is_hit() -> None:
     """A run proves nothing about faults that never occur or branches that are never taken."""

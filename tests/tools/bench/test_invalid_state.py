@@ -5,7 +5,7 @@ import pytest
 from tools.bench.invalid_state import MIB, largest_count, measure
 
 
-@pytest.mark.first_tier
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("kind", ["records", "chain", "texts"])
 def test_the_largest_invalid_state_needs_about_128_mib_more(kind: str) -> None:

@@ -34,7 +34,7 @@ async def cut_power_once(directory: Path, hosted: str) -> ActorsReport:
     return await ActorsRun("power", options, directory, lambda *_: None, hosted=hosted).run()
 
 
-@pytest.mark.first_tier
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.usefixtures("loop_devices")
 async def test_large_states_survive_a_power_cut(tmp_path: Path) -> None:

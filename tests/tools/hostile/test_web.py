@@ -9,7 +9,6 @@ from tools.hostile.web import FILES, LISTENERS, LOG_LINES_MAX, measure, targets
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 
-@pytest.mark.first_tier
 async def test_silent_connections_take_neither_the_files_nor_the_log(tmp_path: Path) -> None:
     async with targets(tmp_path) as found:
         for listener in LISTENERS:

@@ -17,7 +17,6 @@ OPTIONS = OwnOptions(recipe="actors", nodes=1, seconds=3, changes="no")
 CALLS = ("transfer", "note", "append", "nested read", "delete", "send", "send_once", "visit")
 
 
-@pytest.mark.first_tier
 def test_each_feature_and_fault_of_actors_occurs() -> None:
     missing = {
         *(f"actor calls: {kind}" for kind in CALLS),

@@ -6,7 +6,7 @@ from tools.sim.options import OwnOptions
 from tools.sim.run import simulate
 
 
-@pytest.mark.first_tier
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_the_loss_is_loud_and_the_last_copy_survives(nodes):
     runs = (simulate(seed, OwnOptions(older_copy=True, nodes=nodes)) for seed in range(10))

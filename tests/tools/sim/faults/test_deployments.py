@@ -36,7 +36,7 @@ def test_some_runs_have_each_kind() -> None:
     assert kinds.keys() == KINDS.keys()
 
 
-@pytest.mark.first_tier
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_run_with_the_change_keeps_all_results(kind: str) -> None:
     assert simulate(seeds_with(kind, 1)[0], OPTIONS).faults[kind]

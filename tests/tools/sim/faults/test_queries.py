@@ -13,7 +13,7 @@ def kinds_of(seed: int) -> list[str]:
     return [step.kind for step in draw_queries(seed, OPTIONS, 0, becomes_calm=True)]
 
 
-@pytest.mark.first_tier
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [*KINDS, *CALM_KINDS])
 def test_a_run_with_the_client_passes(kind: str) -> None:
     seed = next(seed for seed in range(1000) if [kind] == kinds_of(seed))
