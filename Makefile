@@ -47,12 +47,12 @@ test-macos: $(VENV)/.test ## The types and the tests of `make test`, in an imita
 	  mkdir -p $$scratch/private/T && ln -s private/T $$scratch/T && ulimit -S -n 256 && \
 	  TMPDIR=$$scratch/T/ PYTHONPATH='$(CURDIR)/tests/macos' $(PYTEST) -n 2 -m 'not slow or sample' $(ARGS)
 
-# Many slow tests wait for real processes, so two cores need four workers to stay busy.
+# Many slow tests wait for real processes, so two cores need three workers to stay busy.
 test-slow: setup ## The other tests of the first tier; .ci/run installs the programs that they need
-	@$(PYTEST) -n 4 -m 'slow and not sample and not second_tier' $(ARGS)
+	@$(PYTEST) -n 3 -m 'slow and not sample and not second_tier' $(ARGS)
 
 test-all: setup $(VENV)/.oldest-pydantic ## Both tiers, also the tests of tests, tools, add-ons and the site: make test-all [ARGS=folder]
-	@$(PYTEST) -n 4 $(ARGS)
+	@$(PYTEST) -n 3 $(ARGS)
 
 test-windows: $(VENV)/.test ## The README, the demo and Ctrl-C with Windows' Python under Wine; needs Linux
 	@tests/windows/install $(VENV)/wine
