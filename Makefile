@@ -121,7 +121,7 @@ $(VENV)/.etcd: addons/etcd/pyproject.toml $(VENV)/.all
 
 # It has no wheels for later versions of Python.
 $(VENV)/.oldest-pydantic: | $(VENV)/.all
-	@$(BIN)/python -m pip install -q --no-compile --upgrade --target $(VENV)/oldest-pydantic 'pydantic==2.11.0; python_version < "3.14"'
+	@$(BIN)/python -m pip install -q --no-compile --no-warn-conflicts --upgrade --target $(VENV)/oldest-pydantic 'pydantic==2.11.0; python_version < "3.14"'
 	@touch $@
 
 # One file for each dependency group of pyproject.toml.
