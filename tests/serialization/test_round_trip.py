@@ -28,6 +28,7 @@ from hypothesis import strategies as st
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.values import ENCODING_ERRORS, JsonCodec, ValueCodec
+from tests.support.pydantic_versions import NEEDS_PYDANTIC_2_14
 
 JSON_MODES = (Mode.JSON, Mode.STORED_JSON)
 MODES: list[Mode] = [each for each in Mode if each not in (Mode.DESCRIPTION, Mode.RESPONSE)]
@@ -229,6 +230,7 @@ def transferred(hint: Any, value: object, mode: Mode) -> object:
 
 @pytest.mark.slow
 @pytest.mark.sample
+@NEEDS_PYDANTIC_2_14
 @given(st.lists(EXAMPLES, min_size=1, max_size=2) | parameter_lists())
 def test_a_value_arrives_as_documented_or_is_refused_in_any_order(
     parameters: list[Example],
