@@ -1,6 +1,6 @@
 """A query that assigns an attribute, or changes the length of one, is refused."""
 
-from collections import Counter, OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict, deque
 
 import pytest
 
@@ -39,7 +39,15 @@ class Shop:
 
     @liferaft.query
     def visit(self) -> None:
-        self.visitors.append("bob")
+        self.visitors += ["bob", "eve"]
+
+    @liferaft.query
+    def insert(self, position: int) -> None:
+        self.visitors.insert(position, "bob")
+
+    @liferaft.query
+    def take(self) -> str:
+        return self.visitors.pop()
 
 
 class Words:
@@ -78,10 +86,11 @@ def test_a_node_refuses_a_new_key_and_removes_it():
     with SimulatedCluster(Shop, size=1) as cluster:
         shop = cluster.stub(Shop)
 
-        with pytest.raises(Exception, match="the query cart has changed carts") as raised:
+        with pytest.raises(UsageError, match="the query cart has changed carts") as raised:
             cluster.run(shop.cart("bob"))
 
-        assert "Its assignments and new keys were undone" in str(raised.value)
+        assert isinstance(raised.value, liferaft.RemoteError)
+        assert "Its assignments and additions were undone" in str(raised.value)
         assert cluster.run(shop.cart("ann")) == 1
 
 
@@ -110,9 +119,42 @@ def test_only_the_new_key_of_a_dict_is_removed(kind):
     assert list(shop.carts.items()) == [("ann", 1)]
 
 
-def test_the_error_says_that_a_longer_list_stays():
-    with pytest.raises(UsageError, match=r"changed visitors,.* The change stays"):
-        ManualClock(Shop()).stub.visit()
+@pytest.mark.parametrize("kind", [list, deque])
+@pytest.mark.parametrize("before", [[], ["ann"], ["ann", "eve"]])
+def test_an_append_is_undone(kind, before):
+    shop = Shop()
+    stub = ManualClock(shop).stub
+    shop.visitors = kind(before)
+
+    with pytest.raises(UsageError, match=r"changed visitors,.* additions were undone"):
+        stub.visit()
+
+    assert list(shop.visitors) == before
+
+
+@pytest.mark.parametrize(
+    ("before", "position"), [(["ann", "ann"], 0), (["ann", "eve"], 1)], ids=["first", "inside"]
+)
+def test_an_insertion_deletes_no_other_item(before, position):
+    shop = Shop()
+    stub = ManualClock(shop).stub
+    shop.visitors = list(before)
+
+    with pytest.raises(UsageError, match="could not be undone"):
+        stub.insert(position)
+
+    assert sorted(shop.visitors) == sorted([*before, "bob"])
+
+
+def test_the_error_for_a_change_that_stays_advises_no_restart():
+    shop = Shop()
+    stub = ManualClock(shop).stub
+    shop.visitors = ["ann"]
+
+    with pytest.raises(UsageError, match="could not be undone") as raised:
+        stub.take()
+
+    assert "restart" not in str(raised.value)
 
 
 def test_a_read_of_a_defaultdict_is_undone():
@@ -154,7 +196,7 @@ class RecentlyUsed:
 @pytest.mark.parametrize("key", ["a", "b"])
 def test_an_old_key_that_a_query_has_moved_to_the_end_is_not_deleted(key):
     cache = RecentlyUsed()
-    with pytest.raises(UsageError, match="restart that node"):
+    with pytest.raises(UsageError, match="could not be undone"):
         ManualClock(cache).stub.get(key)
 
     assert {"a", "b"} <= cache.values.keys()

@@ -4,7 +4,7 @@ The check takes time in proportion to the number of attributes, and not to the s
 it misses a change inside a value, such as `self.users[name].visits += 1` or `self.items.sort()`.
 """
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable
 from itertools import islice
 from operator import length_hint
@@ -19,10 +19,11 @@ from liferaft.rpc.schema.members import SNAPSHOT_METHOD
 
 ResultT = TypeVar("ResultT")
 
-_Size = tuple[str, object, int, object]
-"""An attribute's name, its value, the length of that value, and the last key if it is a dict."""
+_Size = tuple[str, object, int, tuple[object, object] | None]
+"""An attribute's name, its value, the length of that value, and its first and last key or item."""
 
 _ABSENT: Final = object()
+_ORDERED: Final = (dict, list, deque)
 _IMMUTABLE: Final = frozenset({NoneType, bool, int, float, str, bytes, tuple, frozenset})
 
 
@@ -50,8 +51,10 @@ class Outline:
         # Plain loops, because every query pays for them, and a comprehension costs a call.
         for attribute, value in before.items():
             if type(value) not in _IMMUTABLE:
-                last_key = next(reversed(value), None) if isinstance(value, dict) else None
-                sizes.append((attribute, value, length_hint(value), last_key))
+                ends = None
+                if isinstance(value, _ORDERED):
+                    ends = next(iter(value), None), next(reversed(value), None)
+                sizes.append((attribute, value, length_hint(value), ends))
         try:
             return guard.call(query, arguments)
         finally:
@@ -66,25 +69,28 @@ class Outline:
                 self._refuse(name, before, sizes)
 
     def _refuse(self, query: str, before: dict[str, Any], sizes: list[_Size]) -> None:
-        """Undo assignments and new keys, and raise `UsageError`, unless only caches differ."""
+        """Undo assignments and additions, and raise `UsageError`, unless only caches differ."""
         now = vars(self._instance)
         names = [name for name in before | now if name not in self._caches]
         assigned = [
             name for name in names if now.get(name, _ABSENT) is not before.get(name, _ABSENT)
         ]
         resized = {
-            name: (value, length, last_key)
-            for name, value, length, last_key in sizes
+            name: (value, length, ends)
+            for name, value, length, ends in sizes
             if name not in self._caches and length_hint(value) != length
         }
         if not assigned and not resized:
             return
         now.clear()
         now.update(before)
-        effect = "Its assignments and new keys were undone"
-        for value, length, last_key in resized.values():
-            if not (isinstance(value, dict) and _shorten(value, length, last_key)):
-                effect = "The change stays on the node that has answered, so restart that node"
+        effect = "Its assignments and additions were undone"
+        for value, length, ends in resized.values():
+            if ends is None or not _shorten(value, length, *ends):
+                effect = (
+                    "The change could not be undone. Other nodes repair it at their next"
+                    " comparison, but a single node keeps it, so check your data"
+                )
         changed = ", ".join(sorted({*assigned, *resized}))
         raise UsageError(
             f"the query {query} has changed {changed}, which the other nodes would not see."
@@ -93,14 +99,17 @@ class Outline:
         )
 
 
-def _shorten(value: dict[object, object], length: int, last_key: object) -> bool:
-    """Delete the new keys of a dict that ended with `last_key`; return False if that fails."""
-    keys = [*islice(reversed(value), max(len(value) - length, 0) + 1)]
-    # If the query has also moved a key to the end, as a cache does, the last keys include old ones.
-    if len(value) <= length or (length and keys.pop() is not last_key):
+def _shorten(value: Any, length: int, first: object, last: object) -> bool:
+    """Delete what was added at the end of a dict or a list; return False after other changes."""
+    if len(value) <= length:
         return False
-    for key in keys:
-        del value[key]
+    added = [*islice(reversed(value), len(value) - length + 1)]
+    # If the query has inserted an item, or has moved a key to the end as a cache does, the last
+    # ones include old ones.
+    if length and (added.pop() is not last or next(iter(value)) is not first):
+        return False
+    for key in added:
+        del value[key if isinstance(value, dict) else -1]
     return True
 
 
