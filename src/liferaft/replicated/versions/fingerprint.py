@@ -56,6 +56,8 @@ _log: Final = logging.getLogger("liferaft.replicated")
 
 _RECIPES: Final = "liferaft.recipes", "liferaft.actors"
 """The packages that define the classes of `liferaft.RECIPES`."""
+_NOT_LAZY: Final = ",is_lazy=[0]"
+"""The field that Python 3.15 adds to the text of each ordinary import."""
 _LIBRARIES: Final = tuple(
     f"{Path(sysconfig.get_path(name))}/" for name in ("stdlib", "platstdlib", "purelib", "platlib")
 )
@@ -94,8 +96,11 @@ def argument_classes(cls: type) -> list[type]:
     )
 
 
-def class_fingerprint(cls: type) -> str:
-    """Return the fingerprint of one class, as hexadecimal digits."""
+def class_fingerprint(cls: type, *, is_former: bool = False) -> str:
+    """Return the fingerprint of one class, as hexadecimal digits.
+
+    With `is_former`, return the one that liferaft 0.2.0 computes. It differs only on Python 3.15.
+    """
     if is_recipe(cls):
         return _digest(_name_and_version(cls))
     # A node that lacks a codec accepts an optional field of that type, and refuses its values. So
@@ -105,7 +110,7 @@ def class_fingerprint(cls: type) -> str:
         for command in _commands_of(cls)
         for each in (*command.arguments.converters.values(), command.result.converter)
     )
-    fingerprint = walk_of(cls).fingerprint
+    fingerprint = walk_of(cls).former_fingerprint if is_former else walk_of(cls).fingerprint
     return _digest(" ".join([fingerprint, *sorted(refusing)])) if refusing else fingerprint
 
 
@@ -158,7 +163,8 @@ class Walk:
             self._describe(self._waiting.pop())
         # Sort the descriptions, so that the traversal order has no effect.
         text = "\n".join(f"{name} {text}" for name, text in sorted(self._described.items()))
-        self.fingerprint: Final = _digest(text)
+        self.fingerprint: Final = _digest(text.replace(_NOT_LAZY, ""))
+        self.former_fingerprint: Final = _digest(text)
 
     def is_covered(self, module_name: str) -> bool:
         """Return whether a module is part of the application."""
