@@ -161,7 +161,7 @@ MIGRATED = {"# VERSION": "liferaft_version = 2; liferaft_migrations = {2: restoc
     [
         (STORE, POSITIVE, 1, "Store.items['tea'].count: -1 breaks the limit ge=0"),
         (STORE + HOOKS, POSITIVE, 1, "Store.snapshot()['tea'].count: -1 breaks the limit ge=0"),
-        (STORE, POSITIVE | MIGRATED, 0, "serves the old clients"),
+        (STORE, POSITIVE | MIGRATED, 0, "may misread what the migration has changed"),
         (STORE, {"=9": "=2"}, 1, "['tea'].name: a length of 3 breaks the limit max_length=2"),
         (STORE, {"=9": "=3"}, 0, "serves the old clients"),
         (STORE, {"=9": "=10"}, 1, "because they require max_length=9 for result.name"),
@@ -194,6 +194,7 @@ def test_the_limits_of_models_are_checked(tmp_path, old, edits, status, text):
 
     assert text in ended.stdout
     assert status == ended.returncode
+    assert ("serves the old" in ended.stdout) == ("serves the old" in text)
 
 
 @pytest.mark.slow

@@ -67,9 +67,10 @@ def _check(classes: list[str], data: Path, old: Path, *, is_json: bool) -> int:
     if found.problem:
         report(is_json, found, f"{found.problem}\n{found.going_back}".rstrip())
         return ExitStatus.NEGATIVE
-    text = (
-        f"the new class loads and migrates the state after entry {found.last_index}, and serves"
-        " the old clients"
-    )
+    text = f"the new class loads and migrates the state after entry {found.last_index}"
+    if found.has_migration:
+        text += "\nold clients can still call it, but may misread what the migration has changed"
+    else:
+        text += ", and serves the old clients"
     report(is_json, found, f"{text}\n{found.going_back}")
     return ExitStatus.OK

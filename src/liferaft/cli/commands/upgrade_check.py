@@ -69,12 +69,16 @@ class Report(msgspec.Struct, frozen=True):
 
     `can_be_undone` is whether the active classes could be started again right after the upgrade,
     and `going_back` says why not, or for how long.
+
+    `has_migration` is whether a migration runs. It may change the meaning of a value, which the
+    comparison of the interfaces cannot see.
     """
 
     last_index: int
     problem: str = ""
     can_be_undone: bool = False
     going_back: str = ""
+    has_migration: bool = False
 
 
 class _OldState(msgspec.Struct, frozen=True):
@@ -185,6 +189,7 @@ def check_upgrade(
             machine.prepare(old_state.snapshot).install()
             machine.accept_changed_code(until=recording.last + 1)
             on_step("migrating and storing the state")
+            report = replace(report, has_migration=any(machine.migrations().values()))
             for mismatch in _try_upgrade(machine, recording.last + 1):
                 on_step(f"warning: the new class does not repair the state: {mismatch}")
             problem = _limit_problems(machine)
@@ -396,7 +401,7 @@ def _with_old_code(task: str, copy: Path, old_code: Path, file: Path) -> None:
     search_directory_for(recording.class_paths)
     search_directory_for(recording.class_paths, old_code)
     machine = recording.load({})
-    own = ids_of(machine.versions.own)
+    own = ids_of(machine.versions.own_for(recording.active))
     for name, active in recording.active.classes.items():
         if own[name] != active.id:
             raise ConfigurationError(f"{active.path} there is not the class that wrote the log")
