@@ -42,8 +42,9 @@ def forked_error(path: str, node_id: NodeId, finding: str) -> ForkedDirectory:
         f"the cluster has lost acknowledged writes, and node {node_id} still has them ({finding})."
         f" Another node was probably started from an older copy of its disk. Keep {path}, which is"
         f" unchanged and may be their only copy. To read them, run `liferaft recover` on a copy of"
-        f" it. Then either replace {node_id}, or continue with its data and without the later"
-        " writes. See Lost writes in docs/guides/operations/recovery-and-repair.md"
+        " it, and start that copy on an address that no client knows. Then either replace"
+        f" {node_id}, or continue with its data and without the later writes."
+        " See Lost writes in docs/guides/operations/recovery-and-repair.md"
     )
 
 
