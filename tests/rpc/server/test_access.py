@@ -20,6 +20,7 @@ from liferaft.rpc.server.access import (
     authenticate,
     drop_older_tokens,
     new_token,
+    tokens_checksum,
 )
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.transport.tls import Certificate
@@ -350,3 +351,16 @@ async def test_a_certificate_without_a_role_has_none_on_a_served_object(tmp_path
         with pytest.raises(PermissionDenied):
             await wiki.write("x")
         await liferaft.aclose(wiki)
+
+
+def test_the_checksum_of_the_tokens_ignores_their_order_and_those_of_nodes() -> None:
+    ann, bob, node = "a" * 16, "b" * 16, "n" * 16
+    checksum = tokens_checksum(liferaft.Tokens({ann: ["read", "write"], bob: []}))
+
+    def is_same(roles_by_token: dict[str, list[str]]) -> bool:
+        return tokens_checksum(liferaft.Tokens(roles_by_token)) == checksum
+
+    assert is_same({bob: [], node: ["peer"], ann: ["write", "read"]})
+    assert not is_same({ann: ["read", "write"]})
+    assert not is_same({ann: ["read"], bob: []})
+    assert tokens_checksum(None) is None
