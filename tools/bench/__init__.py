@@ -25,4 +25,5 @@
 `counts` counts the work per write, which the tests compare with budgets.json.
 `elections` compares random and ranked election timeouts in the simulator.
 `invalid_state` measures the snapshots of a state that does not fit its annotations.
+`early_snapshots` measures what frequent snapshots cost the writers.
 """

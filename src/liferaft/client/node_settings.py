@@ -155,8 +155,9 @@ class NodeSettings:
     environment have changed since the entries were written. Use it only if a log message asks for
     it, and first try to start one node with the old code, which loses nothing. With this option,
     results may change, and an acknowledged call is lost if its method was renamed or now fails. The
-    node also starts although the migration fails on its snapshot, or the old code could not store
-    its state. See docs/guides/operations/stuck-commands.md."""
+    node also continues after a replay that gave other results, and starts although the migration
+    fails on its snapshot, or the old code could not store its state.
+    See docs/guides/operations/stuck-commands.md."""
 
     skip_entry: str = ""
     """Skip this command, which no node can execute: a log index such as 7, or 7.2 for the second of

@@ -56,8 +56,8 @@ class NodeConfig(msgspec.Struct, frozen=True):
     With two settings an operator decides how to continue when no node can apply an entry:
 
     - `accepts_changed_code`: whether this node executes commands that were written for a different
-      version of the hosted classes or another environment, and keeps a state that differs. It also
-      skips the checks of `upgrades.dry_run` and `upgrades.unstorable` at the node's start.
+      version of the hosted classes or another environment, and keeps a state or a replay that
+      differs. Its start also skips the checks of `upgrades.dry_run` and `upgrades.unstorable`.
     - `skipped_entry`: a command that is not executed, such as "7", or "7.2" for the second of
       several commands in entry 7.
     """

@@ -302,13 +302,13 @@ class LocalCluster:
             )
         return self._admins[node]
 
-    async def status(self, node: NodeId) -> NodeStatus | None:
-        """Return the status of a node, or None if it does not answer within `STATUS_TIMEOUT`."""
+    async def status(self, node: NodeId, after_event: int | None = None) -> NodeStatus | None:
+        """Return `StatusSource.status`, or None without an answer within `STATUS_TIMEOUT`."""
         if not self.is_running(node):
             return None
         try:
             with deadline(STATUS_TIMEOUT):
-                return await (await self.admin(node)).status()
+                return await (await self.admin(node)).status(after_event)
         except (ConnectionError, TimeoutError, OutcomeUnknown, Refused):
             return None  # the node is down, has just restarted, or is stopping
 

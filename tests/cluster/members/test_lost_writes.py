@@ -9,7 +9,7 @@ from msgspec.structs import replace
 import liferaft
 from liferaft.admin.health import summarize
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
-from liferaft.cluster.members.commit_note import NOTE_INTERVAL, read_committed
+from liferaft.cluster.members.commit_note import NOTE_INTERVAL, read_note
 from liferaft.cluster.members.force_new import recover_alone
 from liferaft.cluster.members.lost_writes import ForkedDirectory
 from liferaft.raft.types import EntryId
@@ -21,6 +21,11 @@ from tests.cluster.test_disk_watch import disk_of
 from tests.support.stubs import stub_of
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
+
+
+def read_committed(disk, directory, current_term):
+    note = read_note(disk, directory, current_term, 0)
+    return note and note.entry
 
 
 async def lose_writes(cluster, *, later=1, repeats_term=False):

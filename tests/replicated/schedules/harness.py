@@ -69,9 +69,9 @@ async def until(condition: Callable[[], object], *, within: float, step: float =
 def charge_timers(cluster: SimulatedCluster, node_id: str, seconds: float) -> None:
     """Let each timer block a node's event loop for `seconds` of virtual time."""
 
-    def charged(execute: Callable[..., None], *arguments: object) -> None:
+    def charged(execute: Callable[..., bool], *arguments: object) -> bool:
         cluster.world.machines[node_id].work(seconds)
-        execute(*arguments)
+        return execute(*arguments)
 
     for hosted in machine_of(cluster, node_id).objects.values():
         vars(hosted)["execute_timer"] = partial(charged, hosted.execute_timer)

@@ -163,6 +163,7 @@ MARKS: Final = (
     "a call is refused",
     # Starts, crashes and restarts.
     "a node starts with entries of an earlier term",
+    "a replay is checked against its earlier results",
     "a node refuses a damaged disk",
     "a node starts correctly on a damaged disk",
     "a node ends because its disk failed",
