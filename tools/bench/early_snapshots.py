@@ -153,7 +153,7 @@ def main() -> None:
     parser.add_argument("--records", type=int, nargs="+", default=[1_000, 100_000, 1_000_000])
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
-    print("| Records | Every | CPU time | Written | Lost writes | p99 without | p99 with |")
+    print("| Records | Every | CPU time | Written | Lower write rate | p99 without | p99 with |")
     print("|---:" * 7 + "|")
     for records in options.records:
         print(asyncio.run(measure(records, options.rounds)), flush=True)
