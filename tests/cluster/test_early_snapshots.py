@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 
 import pytest
 
@@ -190,5 +191,4 @@ def test_slow_snapshots_become_rare():
             write(cluster)
             cluster.sleep(20.0)
 
-    first, second = times
-    assert second - first > 4.0 * PAUSE_FACTOR
+    assert min(second - first for first, second in pairwise(times)) > 4.0 * PAUSE_FACTOR
