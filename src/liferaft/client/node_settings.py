@@ -147,8 +147,8 @@ class NodeSettings:
     """File with the token that this node sends to the other nodes."""
 
     insecure: bool = False
-    """Allow listening without TLS on an address that other machines can reach. They can then read
-    the traffic and make calls."""
+    """Allow listening on an address that other machines can reach without TLS, or without a check
+    of the clients. Anyone who reaches the address can then make calls."""
 
     accept_changed_code: bool = False
     """Execute log entries that no node has executed yet, although the hosted classes or their

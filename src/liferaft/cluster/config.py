@@ -47,7 +47,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
       It must be the same on all nodes. A large state is compared less often.
     - `tls`: keys and certificates for connections between nodes and with clients.
     - `insecure`: whether the node may listen on non-loopback addresses, and send its token to them,
-      without TLS.
+      without TLS. It then needs no check of its clients either.
     - `tokens`: the file with the tokens that the node accepts (`liferaft.Tokens.from_file`).
     - `token`: the file with the node's own token, which needs the role "peer" on the other nodes.
     - `former_names`: the objects that the node no longer hosts under their stored names, each with

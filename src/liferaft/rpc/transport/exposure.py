@@ -16,8 +16,9 @@ class Exposure(msgspec.Struct, frozen=True, kw_only=True):
     - `serves_data`: False if it executes nothing, and shows no data of the hosted objects.
     - `lends_credentials`: it passes requests on with its own access to a server.
     - `is_encrypted`: it uses TLS. `checks_clients`: it requires a certificate or a token.
-    - `allows_plaintext`: the user accepts traffic without TLS, as with the setting `insecure`.
-    - `allows_anyone`: the user accepts that every client gets the listener's access. The setting
+    - `allows_plaintext`: the user accepts traffic without TLS and clients without credentials, as
+      with the setting `insecure`.
+    - `allows_anyone`: the user accepts that every client gets the lent credentials. The setting
       `insecure` never implies this, because nodes and clients share it for other purposes.
     """
 
@@ -39,6 +40,8 @@ def check_exposure(address: Address, exposure: Exposure) -> None:
         risk = f"{exposure.name} would give its own access to every process there"
     elif not (exposure.is_encrypted or exposure.allows_plaintext):
         risk = f"without TLS every process there could read the traffic of {exposure.name}"
+    elif not (exposure.checks_clients or exposure.allows_plaintext):
+        risk = f"TLS alone keeps no process there from calling {exposure.name}"
     else:
         return
     raise AddressError(

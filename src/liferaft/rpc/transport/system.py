@@ -24,6 +24,7 @@ class SystemNetwork:
     `frame_timeout` limits, in seconds, how far a frame may fall behind a rate of 1 KiB per second,
     and how long a server may accept no data. With `tls`, TCP connections are encrypted. Without
     `tls`, `listen` refuses any address that other machines can reach, unless `insecure` is true.
+    A server also refuses it without tokens or certificates of clients.
     """
 
     def __init__(
@@ -81,13 +82,7 @@ class SystemNetwork:
                 accept,
                 frame_timeout=self._frame_timeout,
             )
-        exposure = Exposure(
-            name="the server",
-            advice="Give it a TLS certificate, or pass insecure=True (--insecure) to allow this",
-            is_encrypted=self.tls is not None,
-            allows_plaintext=self._insecure,
-        )
-        check_exposure(address, exposure)
+        check_server(self, address, has_tokens=True)  # Only the server knows that, and checks it.
         if self.tls is not None:
             self.server_credentials = Credentials(self.tls, is_server=True)
         return await listen_tcp(
@@ -96,6 +91,24 @@ class SystemNetwork:
             frame_timeout=self._frame_timeout,
             credentials=self.server_credentials,
         )
+
+
+def check_server(network: Network, address: Address, *, has_tokens: bool) -> None:
+    """Raise `AddressError` unless a server or a node may listen at this address."""
+    if isinstance(network, SystemNetwork):
+        tls = network.tls
+        exposure = Exposure(
+            name="the server",
+            advice=(
+                "Give it a TLS certificate, and either tokens or an authority for the certificates"
+                " of its clients (docs/guides/remote-objects/security.md). To allow every client"
+                " instead, pass insecure=True (--insecure)"
+            ),
+            is_encrypted=tls is not None,
+            checks_clients=has_tokens or bool(tls and tls.authority),
+            allows_plaintext=network._insecure,  # noqa: SLF001 - `SystemNetwork` is public
+        )
+        check_exposure(address, exposure)
 
 
 def has_lines(network: Network) -> bool:
