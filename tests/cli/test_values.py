@@ -8,7 +8,7 @@ import liferaft
 from liferaft.cli.commands import queue
 from liferaft.cli.main import run
 from liferaft.cli.values import read_value
-from liferaft.recipes.helpers.values import JSON_MARK
+from liferaft.recipes.helpers.values import CHECKED_MARK
 
 
 @pytest.mark.parametrize("command", ["kv", "queue"])
@@ -36,4 +36,4 @@ def test_a_job_with_a_byte_order_mark_is_still_json(monkeypatch):
     monkeypatch.setattr(queue, "close", lambda _: None)
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b'\xef\xbb\xbf{"a":1}')))
     assert 0 == run(["queue", "put", "mail"])
-    assert [JSON_MARK + b'{"a":1}'] == jobs
+    assert [CHECKED_MARK + b'{"a":1}'] == jobs

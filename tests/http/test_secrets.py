@@ -205,7 +205,7 @@ async def test_a_request_may_have_secrets_and_its_refusal_quotes_none(
 
 async def test_a_mask_that_comes_back_does_not_replace_a_secret(web):
     masked = await web.post("/Accounts/check", json={"login": {"password": MASK, "code": 1}})
-    plain = await web.post("/Accounts/rename", json={"user": {"name": MASK}})
+    plain = await web.post("/Accounts/rename", json={"user": {"name": MASK, "digest": ""}})
 
     assert 422 == masked.status_code
     assert "in place of a secret" in masked.text

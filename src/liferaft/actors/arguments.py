@@ -30,13 +30,15 @@ class _Arguments(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     `defaults` has the arguments whose value is the parameter's default, even if the caller has
     passed it explicitly. A worker whose method lacks such a parameter ignores it. An unknown name
     in `given` is an error. `forms` are those of the caller's method; see `state.untyped`. So
-    are the `types`; see `argument_types`.
+    are the `types`; see `argument_types`. With `is_checked`, the worker checks the constraints of
+    the parameters, which the sender may not know. Timers and the mail of 0.2.0 lack it.
     """
 
     given: dict[str, Raw]
     defaults: dict[str, Raw]
     forms: dict[str, Form] = {}
     types: bytes = b""
+    is_checked: bool = False
 
 
 _decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
@@ -44,13 +46,15 @@ _NONE: Final = msgspec.Raw(encode(None))
 _decode_arguments: Final = msgspec.msgpack.Decoder(_Arguments).decode
 
 
-def encode_arguments(method: MethodSignature, values: tuple[Any, ...], given: int = 0) -> bytes:
+def encode_arguments(
+    method: MethodSignature, values: tuple[Any, ...], given: int = 0, *, is_timer: bool = False
+) -> bytes:
     """Encode the values of all parameters by name; raises `InvalidArgument`.
 
     The first `given` values are stored as explicit arguments, even if they equal their defaults.
     """
     codec = method.arguments
-    arguments = _Arguments({}, {}, method.sent_forms, types_of(method))
+    arguments = _Arguments({}, {}, method.sent_forms, types_of(method), is_checked=not is_timer)
     try:
         array = codec.encode(values)
     except InvalidArgument as error:
@@ -59,7 +63,7 @@ def encode_arguments(method: MethodSignature, values: tuple[Any, ...], given: in
                 error.args = (f"{error}. Write `{name}: {needed}`",)
         raise
     # The leader would refuse the whole batch, with the mails of other callers.
-    codec.check_before_sending(array)
+    codec.check_before_sending(array, is_checked=not is_timer)
     for name, value, data in zip(codec.names, values, _decode_array(array), strict=True):
         if value is ... and codec.defaults.get(name) is ...:
             given -= 1
@@ -95,7 +99,9 @@ def decode_arguments(method: MethodSignature, data: bytes, kind: MailKind) -> tu
                     " the old type, and add a method for the new one"
                 )
     known = {name: each for name, each in arguments.defaults.items() if name in codec.names}
-    return codec.decode(codec.in_order(encode(arguments.given | known)))
+    return codec.decode(
+        codec.in_order(encode(arguments.given | known)), is_new=arguments.is_checked
+    )
 
 
 def _adapt_forms(method: MethodSignature, arguments: _Arguments) -> None:

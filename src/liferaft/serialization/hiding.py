@@ -1,4 +1,4 @@
-"""Finds the values that pydantic keeps out of JSON: secrets and excluded fields.
+"""Finds the values that pydantic keeps out of JSON, as secrets, or that a serializer may hide.
 
 Calls and stored data have these values. Only `Mode.RESPONSE` hides them. A class that was made from
 a description has none of pydantic's types, so its annotations carry a `Hidden` instead.
@@ -13,12 +13,20 @@ from typing import Any, Final
 import msgspec
 import typing_extensions
 
+from liferaft.serialization.constraints import is_field_info
+from liferaft.serialization.errors import Mismatch, UnsupportedType, call_user_code
 from liferaft.serialization.generics import without_aliases
 from liferaft.serialization.records.classes import is_record
-from liferaft.serialization.records.layout import Field
+from liferaft.serialization.records.layout import Field, Layout
 
 MASK: Final = "**********"
 """What a response shows in place of a secret."""
+
+NEEDS_MODEL: Final = (
+    "a serializer or `exclude_if` may hide a part of this value, and the gateway can run these only"
+    " in a pydantic model whose class it has. Host the class in your own `Gateway`, or return a"
+    " model that has only the values to show"
+)
 
 _WRAPPERS: Final = (
     *(typing.Annotated, typing.Union, types.UnionType),
@@ -30,10 +38,12 @@ class Hidden(msgspec.Struct, frozen=True):
     """How a response hides a value: it leaves out the field if `exclude`, and otherwise masks it.
 
     `levels` is the number of collections around the masked parts, such as 1 for `list[SecretStr]`.
+    With `needs_class`, only the user's code knows what to hide, so no response may have the value.
     """
 
     exclude: bool = False
     levels: int = 0
+    needs_class: bool = False
 
 
 def is_secret(cls: object) -> bool:
@@ -46,27 +56,147 @@ def is_secret(cls: object) -> bool:
 
 def is_excluded(cls: type, field: Field) -> bool:
     """Return whether a field of a record class has pydantic's `Field(exclude=True)`."""
-    kinds = Hidden, getattr(sys.modules.get("pydantic.fields"), "FieldInfo", Hidden)
+    return any(each.exclude for each in _settings_of(cls, field))
+
+
+def _settings_of(cls: type, field: Field) -> list[Any]:
+    """Return each `Hidden` and each result of `pydantic.Field` that applies to a field."""
     # Only models and pydantic's own dataclasses collect the settings of their fields.
     collected = getattr(cls, "__pydantic_fields__", {}).get(field.name)
-    found: list[Any] = [collected, field.default, *_parts(field.hint)]
-    return any(isinstance(each, kinds) and each.exclude for each in found)
+    found = [collected, field.default, *_parts(field.hint)]
+    return [each for each in found if isinstance(each, Hidden) or is_field_info(each)]
+
+
+def is_serializer(metadata: Any) -> bool:
+    """Return whether this metadata of `Annotated` lets the user's code decide about the JSON."""
+    if is_field_info(metadata):
+        has_condition = getattr(metadata, "exclude_if", None) is not None
+        return has_condition or any(map(is_serializer, metadata.metadata))
+    if isinstance(metadata, Hidden):
+        return metadata.needs_class
+    return type(metadata).__name__ in ("PlainSerializer", "WrapSerializer")
+
+
+def has_serializer(cls: type, field: Field) -> bool:
+    """Return whether the user's code decides what pydantic's JSON has for a field."""
+    decorators = getattr(cls, "__pydantic_decorators__", None)
+    if decorators is not None:
+        named = [
+            name for each in decorators.field_serializers.values() for name in each.info.fields
+        ]
+        if decorators.model_serializers or field.name in named or "*" in named:
+            return True
+    mask = mask_of(field.hint)
+    return bool(mask and mask.needs_class) or any(map(is_serializer, _settings_of(cls, field)))
+
+
+def as_response(layout: Layout) -> Layout:
+    """Return a layout without the excluded fields, in which pydantic runs the serializers.
+
+    It writes only their fields, so that the others have the form that a request needs. Raises
+    `UnsupportedType` for a serializer in another record than pydantic's own.
+    """
+    cls = layout.cls
+    layout = layout.without(frozenset(f.name for f in layout.fields if is_excluded(cls, f)))
+    # A serializer often reveals a secret on purpose, but for a database and not for a web page.
+    written = {f.name for f in layout.fields if has_serializer(cls, f) and not has_secret(f.hint)}
+    if not written:
+        return layout
+    if not hasattr(cls, "__pydantic_serializer__"):
+        raise UnsupportedType(NEEDS_MODEL).inside(f"{cls.__name__}.{min(written)}")
+
+    def read(record: Any, name: str, missing: Any) -> Any:
+        if name not in written:
+            return layout.read(record, name, missing)
+        return call_user_code(serialized, record, {name}).get(name, missing)
+
+    fields = [Field(f.name, Any, False) if f.name in written else f for f in layout.fields]
+    return layout._replace(fields=fields, read=read, is_native=False)
+
+
+def is_written_whole(cls: Any) -> bool:
+    """Return whether a serializer may give a model another form than a map of its fields."""
+    decorators = getattr(cls, "__pydantic_decorators__", None)
+    if decorators is not None and getattr(cls, "__pydantic_root_model__", False):
+        return has_serializer(cls, Field("root", cls.model_fields["root"].annotation, True))
+    return bool(decorators and decorators.model_serializers)
+
+
+def serialized(record: Any, names: set[str] | None = None) -> Any:
+    """Return pydantic's JSON of a model, or of some of its fields, as plain values."""
+    write = record.__pydantic_serializer__.to_python
+    return write(record, mode="json", by_alias=False, include=names)
+
+
+def requiring_hidden(layout: Layout, *, is_for_schema: bool) -> Layout:
+    """Return a layout that refuses a record without a field that a response may have left out.
+
+    A page that reads a record and saves it again would otherwise reset that field to its default.
+    """
+    hidden = [f.name for f in layout.fields if not f.is_required and _is_lost(layout.cls, f)]
+    if not hidden:
+        return layout
+
+    def create(values: dict[str, Any]) -> Any:
+        if missing := [name for name in hidden if name not in values]:
+            raise Mismatch(
+                "responses leave out this field, and saving the record without it would erase its"
+                " value. Nothing was executed: send the real value, or call a method that changes"
+                " only the other fields",
+                f".{missing[0]}",
+            )
+        return layout.create(values)
+
+    shown = [f._replace(is_required=f.is_required or f.name in hidden) for f in layout.fields]
+    fields = shown if is_for_schema else layout.fields
+    return layout._replace(fields=fields, create=create, is_native=False)
+
+
+def _is_lost(cls: type, field: Field) -> bool:
+    """Return whether a response may leave out a field that does not have its default."""
+    tests = filter(None, (getattr(each, "exclude_if", None) for each in _settings_of(cls, field)))
+    # The usual condition, such as `lambda value: value is None`, only leaves out the default.
+    default = field.factory() if field.factory in (list, dict, set) else field.default
+    try:
+        return is_excluded(cls, field) or not all(test(default) for test in tests)
+    except Exception:  # noqa: BLE001 - the condition does not fit the default
+        return True
 
 
 def mask_of(hint: Any) -> Hidden | None:
-    """Return the mask that covers all secrets of an annotation; None if it has none.
+    """Return how a response hides the secrets and serialized parts of an annotation, if it has any.
 
-    The secrets in the fields of a record do not count, because each field has its own mask.
+    The fields of a record do not count, because each has its own mask.
     """
+    parts = [without_aliases(hint)]
+    for part in parts:
+        parts += (inner for each in _parts(part) for inner in _item_types(each))
+    has_code = any(is_serializer(each) for part in parts for each in _parts(part))
+    return _secret_mask_of(hint) or (Hidden(needs_class=True) if has_code else None)
+
+
+def has_secret(hint: Any) -> bool:
+    """Return whether a response masks an annotation, or its items."""
+    return _secret_mask_of(hint) is not None
+
+
+def _item_types(hint: Any) -> tuple[Any, ...]:
+    cls = typing.get_origin(hint)
+    is_collection = isinstance(cls, type) and issubclass(cls, abc.Collection) and not is_record(cls)
+    return typing.get_args(hint) if is_collection else ()
+
+
+def _secret_mask_of(hint: Any) -> Hidden | None:
+    """Return the mask that covers all secrets of an annotation; None if it has none."""
     masks = []
     for part in _parts(without_aliases(hint)):
         cls = typing.get_origin(part) or part
         if isinstance(part, Hidden):
-            masks.append(part)
+            masks += [] if part.needs_class else [part]
         elif is_secret(cls):
             masks.append(Hidden())
-        elif isinstance(cls, type) and issubclass(cls, abc.Collection) and not is_record(cls):
-            for position, inner in enumerate(map(mask_of, typing.get_args(part))):
+        else:
+            for position, inner in enumerate(map(_secret_mask_of, _item_types(part))):
                 if inner is not None:
                     is_key = position == 0 and issubclass(cls, abc.Mapping)
                     masks.append(Hidden(levels=0 if is_key else inner.levels + 1))

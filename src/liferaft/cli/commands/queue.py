@@ -14,7 +14,7 @@ from liferaft.cli.output import Json, details, local_time, print_data, report, s
 from liferaft.cli.values import Typed, Value, read_value
 from liferaft.errors import BadInput
 from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
-from liferaft.recipes.job_json import JSON_MARK
+from liferaft.recipes.job_json import CHECKED_MARK
 from liferaft.recipes.queue import Counts, Job, JobQueue, State
 
 QueueName = Annotated[str, Parameter(help="Name of the queue.")]
@@ -77,7 +77,7 @@ def put(
     stub = connection.client().connect(JobQueue, JobQueue.__name__)
     try:
         job_id, is_added = stub.put(
-            name, JSON_MARK + job, priority, delay, key, attempts, backoff, unique
+            name, CHECKED_MARK + job, priority, delay, key, attempts, backoff, unique
         )
     finally:
         close(stub)

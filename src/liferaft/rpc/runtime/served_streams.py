@@ -10,8 +10,6 @@ import functools
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
-import msgspec
-
 from liferaft.errors import ConnectionLost, InvalidArgument
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.protocol.stream_delivery import CHUNK_BYTES, RESULT, CallStreams, Sender
@@ -29,7 +27,6 @@ from liferaft.rpc.runtime.threads import CallThread, OwnedIterator, ThreadIterat
 from liferaft.rpc.runtime.workers import CALL, Job, Workers
 from liferaft.rpc.schema.interface import ItemCodec, MethodSignature
 from liferaft.rpc.wire.frames import Chunk, Credit
-from liferaft.serialization.item_counts import check_item_counts
 
 
 class ServedStreams:
@@ -145,7 +142,7 @@ class ServedStreams:
     def _reader(self, place: int, items: ItemCodec) -> StreamReader:
         return StreamReader(
             self._streams.receivers[place],
-            functools.partial(_admit_item, items),
+            items.admit,
             progress=self._progress,
             flush=self._flush_soon,
             is_over=self._is_over,
@@ -176,12 +173,6 @@ class ServedStreams:
             self._timer.cancel()
         due = self._streams.due()
         self._timer = None if due is None else self._loop.call_at(due, self._flush)
-
-
-def _admit_item(items: ItemCodec, data: msgspec.Raw) -> Any:
-    """Decode an item of an upload, with the limits on a new value."""
-    check_item_counts(data)
-    return items.decode(data, is_new=True)
 
 
 class BlockingReader(BlockingItems):

@@ -49,7 +49,7 @@ from liferaft.serialization.arrays import ARRAY_NAME, is_array_type
 from liferaft.serialization.constraints import CONSTRAINTS
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.generics import class_name
-from liferaft.serialization.hiding import Hidden, is_excluded, mask_of
+from liferaft.serialization.hiding import Hidden, has_secret, has_serializer, is_excluded, mask_of
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.notes import notes_of
 from liferaft.serialization.records.classes import is_record_or_enum, layout_of
@@ -356,7 +356,11 @@ def _field_default(field: Field | None, public: PublicTypes) -> Any:
 def _hidden(cls: Any, field: Field | None) -> Hidden | msgspec.UnsetType:
     if field is None:
         return msgspec.UNSET
-    return Hidden(exclude=True) if is_excluded(cls, field) else mask_of(field.hint) or msgspec.UNSET
+    if is_excluded(cls, field):
+        return Hidden(exclude=True)
+    if has_serializer(cls, field) and not has_secret(field.hint):
+        return Hidden(needs_class=True)
+    return mask_of(field.hint) or msgspec.UNSET
 
 
 def _without_defaults(cls: ClassDescription) -> ClassDescription:
