@@ -367,7 +367,8 @@ def test_an_iterator_drops_the_rest_of_its_page_when_the_helper_is_closed(addres
 
     with pytest.raises(liferaft.StubClosed):
         next(items)
-    assert [] == list(items)
+    with pytest.raises(liferaft.UsageError, match="items may be missing"):
+        next(items)
 
 
 def test_a_value_that_is_not_text_raises_after_the_earlier_items_of_its_page(address: str) -> None:
@@ -379,3 +380,13 @@ def test_a_value_that_is_not_text_raises_after_the_earlier_items_of_its_page(add
         assert ("text/1", "a") == next(items)
         with pytest.raises(liferaft.BadInput, match="not UTF-8"):
             next(items)
+
+
+def test_a_watch_does_not_end_in_silence_after_a_deadline(address: str) -> None:
+    with Store(address) as store:
+        changes = store.watch("quiet/")
+        with pytest.raises(liferaft.LiferaftError), liferaft.deadline(0):
+            next(changes)
+
+        with pytest.raises(liferaft.UsageError, match="Start a new watch"):
+            next(changes)

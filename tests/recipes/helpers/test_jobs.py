@@ -9,7 +9,7 @@ from datetime import date
 import pytest
 from typing_extensions import override
 
-from liferaft.errors import BadInput
+from liferaft.errors import BadInput, UsageError
 from liferaft.recipes import AsyncJobs, JobLost, NotGranted, Task
 from liferaft.recipes.queue import JobQueue
 from liferaft.testing.simulated import SimulatedCluster
@@ -336,3 +336,16 @@ async def test_the_calls_for_all_dead_letters_end_while_workers_fail(
             assert 7 == await change()
         await jobs.stop()
         await pool
+
+
+@job_queue
+async def test_a_listing_does_not_seem_complete_after_a_timeout(cluster: SimulatedCluster) -> None:
+    async with AsyncJobs("q", cluster=cluster.client()) as jobs:
+        await jobs.put("job")
+        listing = jobs.jobs()
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0):
+                await anext(listing)
+
+        with pytest.raises(UsageError, match="items may be missing"):
+            await anext(listing)

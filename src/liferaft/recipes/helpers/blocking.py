@@ -36,6 +36,7 @@ from liferaft.recipes.helpers.outcome import HandlerExited, as_failure, ends_wor
 from liferaft.rpc.context.django import like_a_request
 from liferaft.rpc.runtime.bridge import BackgroundLoop, warn_if_loop_runs
 from liferaft.rpc.runtime.threads import ThreadPool, with_decimal_context
+from liferaft.system.iteration import never_cut_short
 
 HelperT = TypeVar("HelperT", bound=AsyncHelper[Any])
 ResultT = TypeVar("ResultT")
@@ -218,6 +219,7 @@ class Blocking(Generic[HelperT]):
                     yield request.value
             call.result()
 
+    @never_cut_short
     def _iterate(self, make: Callable[[HelperT], AsyncIterator[ValueT]]) -> Iterator[ValueT]:
         # After a fork, this replaces `self._helper`, so it must come first.
         self._started()
@@ -228,6 +230,7 @@ class Blocking(Generic[HelperT]):
             except StopAsyncIteration:
                 return
 
+    @never_cut_short
     def _iterate_pages(
         self, make: Callable[[HelperT], AsyncIterator[Iterable[ValueT]]]
     ) -> Iterator[ValueT]:

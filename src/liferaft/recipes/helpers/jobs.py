@@ -44,6 +44,7 @@ from liferaft.recipes.queue import (
 )
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.system.iteration import never_cut_short
 
 TICKET_SECONDS: Final = 30.0
 """An idle worker asks for a new ticket after this time."""
@@ -301,6 +302,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         """
         return await acall((await self._connected()).counts, self._queue)
 
+    @never_cut_short
     async def jobs(self, state: State = "ready") -> AsyncIterator[Job]:
         """List the jobs in one state, without taking them.
 
@@ -343,6 +345,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         """
         return await acall((await self._connected()).delete, self._queue, job_id)
 
+    @never_cut_short
     async def dead_letters(self) -> AsyncIterator[Job]:
         """List the jobs that have failed in each attempt. They stay until retried or dropped.
 

@@ -39,6 +39,7 @@ from liferaft.recipes.helpers.grant import Grant, Renewal, State, guarded_by, lo
 from liferaft.recipes.helpers.lock import AsyncLock, Lock, current_owner, owned_by_thread
 from liferaft.rpc.client.watch import watch
 from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.system.iteration import never_cut_short
 
 ResultT = TypeVar("ResultT")
 
@@ -421,6 +422,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         check_name("the name", name)
         return await acall((await self._connected()).holders, name)
 
+    @never_cut_short
     async def watch(self, name: str) -> AsyncGenerator[list[Claim], None]:
         """Follow the `members` of a name, also through outages.
 

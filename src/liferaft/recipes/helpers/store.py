@@ -27,6 +27,7 @@ from liferaft.recipes.kv import (
 )
 from liferaft.rpc.client.watch import watch
 from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.system.iteration import never_cut_short
 
 
 @dataclass(frozen=True)
@@ -206,6 +207,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
         transaction = Transaction(list(compare), list(success), list(failure))
         return await acall((await self._connected()).transact, transaction)
 
+    @never_cut_short
     async def items(
         self, prefix: AnyStr, *, revision: int = 0
     ) -> AsyncIterator[tuple[AnyStr, AnyStr]]:
@@ -241,6 +243,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
             # A page is lazy, so that an item that is not UTF-8 raises after the earlier items.
             yield ((_like(prefix, each.key), _like(prefix, each.value)) for each in page.entries)
 
+    @never_cut_short
     async def watch(self, prefix: AnyStr, *, revision: int = 0) -> AsyncIterator[Change[AnyStr]]:
         """Follow the changes of the keys with a prefix, also through outages.
 
