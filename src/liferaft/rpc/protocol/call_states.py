@@ -31,6 +31,8 @@ from liferaft.errors import (
 from liferaft.rpc.protocol.connection_states import ConnectionStatus
 from liferaft.rpc.protocol.liveness import Liveness
 from liferaft.rpc.protocol.session import PendingCall
+from liferaft.rpc.wire.codec import error_by_name
+from liferaft.rpc.wire.frames import Failure
 
 CLUSTER_REPLACED_TEXT: Final = (
     "the cluster was restored or replaced. This call may have been executed before that, earlier"
@@ -121,9 +123,11 @@ def error_after(
             return unsent_error(failure)
 
         # The sent calls end too, because a stream or a watch would otherwise wait forever.
-        case Incident.ACCESS_LOST, CallState.UNSENT | CallState.REPEATABLE:
+        case Incident.ACCESS_LOST, CallState.UNSENT:
             return unsent_error(failure)
-        case Incident.ACCESS_LOST, CallState.SENT:
+        case Incident.ACCESS_LOST, CallState.REPEATABLE if _is_query(call):
+            return unsent_error(failure)
+        case Incident.ACCESS_LOST, _:
             return OutcomeUnknown(f"{name} may have been executed, and then {failure}")
 
         # `Router` sends the calls with these errors to another server.
@@ -173,9 +177,22 @@ def timeout_error(
     text += f". {_LIMIT_SOURCE}"
     if not status.phase.is_bound:
         text += f". Cause: {status.failure}"
+    return DeadlineExceeded(text) if _is_query(call) else CommandTimedOut(text)
+
+
+def _is_query(call: PendingCall[Any]) -> bool:
     # Only a query waits, even if this client's interface does not mark it as one.
-    is_query = call.method.is_query or call.has_waited
-    return DeadlineExceeded(text) if is_query else CommandTimedOut(text)
+    return call.method.is_query or call.has_waited
+
+
+def error_of_moved(call: PendingCall[Any], frame: Failure) -> OutcomeUnknown | None:
+    """Return the error that replaces a refusal, if an earlier server may have executed the call."""
+    if not call.has_moved or _is_query(call) or frame.kind != "liferaft":
+        return None
+    if not isinstance(error_by_name(frame.type_name, ""), Refused | InvalidArgument):
+        return None
+    text = f"{call.method.name} may have been executed, and its repetition was refused"
+    return OutcomeUnknown(f"{text}: {frame.message}")
 
 
 def overload_error(call: PendingCall[Any], retry_after: float) -> LiferaftError:

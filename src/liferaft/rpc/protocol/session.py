@@ -66,6 +66,8 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     has_left_silent: bool = False
     # Whether the server has refused a copy of the call.
     was_refused: bool = False
+    # Whether a copy went to an earlier server or session, of which the present one knows nothing.
+    has_moved: bool = False
     # Whether the call has waited in `DeferredCalls`.
     was_held: bool = False
     # The copies that a leader has deferred, each by its `time_left`.
@@ -202,6 +204,7 @@ class OutgoingSession(Generic[WaiterT]):
         """Move a call from a different session into this one, and give it the next number."""
         call.number = self.next_number
         call.begun_at = -math.inf
+        call.has_moved = call.sent_count > 0
         self.next_number += 1
         self.pending[call.number] = call
 
