@@ -262,7 +262,9 @@ class Router(Connection):
             connection = await self._pick_bound(request)
             await follow(lambda: self._stream_at(connection, request))
 
-        return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
+        return start_deferred(
+            request.method.name, begin, tasks=self._tasks, is_closed=lambda: self.is_closed
+        )
 
     def _stream_at(self, connection: ClientConnection, request: CallRequest) -> StreamedCall:
         def ended(future: asyncio.Future[Outcome]) -> None:

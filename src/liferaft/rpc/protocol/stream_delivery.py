@@ -13,7 +13,8 @@ as one more item, so it is acknowledged and resent like any item. `Credit` frame
 acknowledged, so they can be lost. A sender that waits for credit therefore sends, at the same
 intervals, an empty chunk with an old sequence number. The receiver answers every such duplicate
 with its current credit (as TCP probes a closed window, RFC 9293, section 3.8.6.1).
-A sender probes in the same way before it repeats more than a packet of data.
+A sender probes in the same way before it repeats more than a packet of data, and while the first
+item of a result is late (`Sender.announce`).
 
 Times are passed in as `now`, in seconds. There is no I/O here, and no clock.
 """
@@ -71,6 +72,7 @@ class Sender:
         self.is_closed = False
         self._until = WINDOW_FIRST
         self._first_until: int | None = None
+        self._is_announced = False
         self._offered_bytes = 0
         # Bytes of the items that the receiver has not acknowledged.
         self._held_bytes = 0
@@ -106,6 +108,10 @@ class Sender:
         """Whether the receiver has acknowledged everything."""
         return not self._offered and not self._sent and not self._is_end_offered
 
+    def announce(self) -> None:
+        """Make sure that the receiver gets a chunk, even if there never is an item."""
+        self._is_announced = True
+
     def offer(self, item: msgspec.Raw) -> None:
         """Add an encoded item; `has_space` must be True."""
         assert self.has_space or self.is_closed, "the writer must wait until there is space"
@@ -125,6 +131,8 @@ class Sender:
     @property
     def _is_waiting(self) -> bool:
         """Whether the sender waits for a `Credit` frame: an acknowledgement, or more space."""
+        if self._is_announced and self._first_until is None:
+            return True
         return bool(self._sent) or not (self.has_space or self.is_ended or self.is_closed)
 
     def take_credit(self, credit: Credit) -> None:
@@ -234,6 +242,7 @@ class Receiver:
     def __init__(self, window: int = WINDOW) -> None:
         self._window = window
         self.needs_credit = False
+        self.has_begun = False
         self.is_closed = False
         self._received = 0
         self._is_whole = False
@@ -258,6 +267,7 @@ class Receiver:
     def take_chunk(self, chunk: Chunk) -> None:
         """Process a chunk; raises `ProtocolError` if it exceeds the credit."""
         self.needs_credit = True
+        self.has_begun = True
         if self.is_closed or chunk.sequence < self._received or chunk.sequence in self._early:
             return  # a repetition whose acknowledgement was lost, or the reader has stopped
         self._check_allowed(chunk)

@@ -12,10 +12,11 @@ from typing import Any, Self
 
 import msgspec
 
-from liferaft.errors import ProtocolError, StubClosed
+from liferaft.errors import ConfigurationError, ProtocolError, StubClosed
 from liferaft.rpc.protocol.effects import Outcome
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.protocol.stream_delivery import RESULT, CallStreams
+from liferaft.rpc.runtime.deferred_streams import log_unread_failure
 from liferaft.rpc.runtime.streams import (
     ITEMS_AT_ONCE_MAX,
     BatchedItems,
@@ -65,6 +66,7 @@ class StreamedCall:
         self._error_of = error_of
         self._frame_bytes_max = frame_bytes_max
         self._is_flush_due = False
+        self._is_dropped = False
         self._writers: list[asyncio.Task[None]] = []
         self._failure: BaseException | None = None
         self.outcome.add_done_callback(self._ended)
@@ -109,6 +111,30 @@ class StreamedCall:
         if not self.outcome.done():
             self._cancel_call(self.call)
             self.outcome.cancel()
+
+    def drop(self) -> None:
+        """Give up a call whose result was never read, as soon as its method has returned.
+
+        A method that is no generator does its work before it returns the items, and its caller may
+        ignore them. The first chunk of the result shows that this work is done.
+        """
+        if not self._is_dropped:
+            self._is_dropped = True
+            self.outcome.add_done_callback(self._log_early_failure)
+            self.note_progress()
+
+    def note_progress(self) -> None:
+        """React to a change in the streams of the call."""
+        self.progress.wake()
+        if self._is_dropped and self.streams.receivers[RESULT].has_begun:
+            self._loop.call_soon(self.cancel)  # The driver is still carrying out its effects.
+
+    def _log_early_failure(self, _: "asyncio.Future[Outcome]") -> None:
+        if not self.streams.receivers[RESULT].has_begun:
+            try:
+                self.is_over()
+            except BaseException as error:  # noqa: BLE001 - an argument iterator may raise anything
+                log_unread_failure(self.method.name, error)
 
     def reader(self) -> "ResultStream":
         """Return the iterator over the call's result stream."""
@@ -177,7 +203,7 @@ class StreamedCall:
 class ResultStream(AsyncIterator[Any]):
     """The result of a call that returns a stream: use `async for`, and `aclose` to end it early.
 
-    The call is also cancelled when this object is deleted.
+    The call is also cancelled when this object is deleted, but see `StreamedCall.drop`.
     """
 
     def __init__(self, call: StreamedCall) -> None:
@@ -195,6 +221,7 @@ class ResultStream(AsyncIterator[Any]):
             item_error=lambda error: ProtocolError(f"{items.where}: an item does not fit: {error}"),
         )
         self._loop = asyncio.get_running_loop()
+        self._was_read = False
 
     def __repr__(self) -> str:
         return f"<stream of {self._call.method.name}>"
@@ -204,16 +231,18 @@ class ResultStream(AsyncIterator[Any]):
 
         If the remote method failed, its exception is raised after all earlier items have been read.
         """
+        self._was_read = True
         try:
             return await self._reader.__anext__()
-        except StopAsyncIteration:
-            raise
+        except (StopAsyncIteration, ConfigurationError):
+            raise  # After a read on the wrong loop, a cancelled call would seem complete.
         except Exception:
             self._call.cancel()
             raise
 
     async def some(self) -> list[Any]:
         """Wait for an item, and return a batch of items; [] if the stream has ended."""
+        self._was_read = True
         return await self._reader.some()
 
     def ready(self) -> list[Any]:
@@ -232,9 +261,10 @@ class ResultStream(AsyncIterator[Any]):
 
     def __del__(self) -> None:
         # The garbage collector may run in another thread, and the loop may be closed.
-        if not self._call.outcome.done():
+        if not (self._was_read and self._call.outcome.done()):
+            give_up = self._call.cancel if self._was_read else self._call.drop
             with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(self._call.cancel)
+                self._loop.call_soon_threadsafe(give_up)
 
 
 class _AwaitedStream(BatchedItems, AsyncIterator[Any]):

@@ -33,6 +33,9 @@ class StartedStream(Protocol):
     def cancel(self) -> None:
         """Give up the call if it has not ended."""
 
+    def drop(self) -> None:
+        """Give up a call whose result was never read, as soon as its method has returned."""
+
 
 Tasks = dict["asyncio.Future[Any]", None]
 """Tasks that a connection must cancel when it is closed."""
@@ -47,7 +50,13 @@ def not_repeatable() -> ConfigurationError:
     return ConfigurationError("a call with a stream has begun: it cannot be made again")
 
 
+def log_unread_failure(name: str, error: BaseException) -> None:
+    """Report a call that has failed before its first item, because no reader will raise that."""
+    logger.warning("a call of %s has failed, and its stream was never read: %r", name, error)
+
+
 def start_deferred(
+    name: str,
     begin: Callable[[Follow], Awaitable[Any]],
     *,
     tasks: Tasks,
@@ -55,16 +64,24 @@ def start_deferred(
 ) -> "DeferredStream":
     """Run `begin` in a new task, and return the result stream of the call that it starts.
 
-    The task is added to `tasks`.
+    `name` is that of the method. The task is added to `tasks`.
 
     `is_closed` tells whether the task was cancelled because the stub was closed.
     """
     items: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    calls: list[StartedStream] = []
+
+    def drop(_: object) -> None:
+        if calls:
+            calls[0].drop()
+        elif error := items.exception():
+            log_unread_failure(name, error)
 
     async def follow(start: Callable[[], StartedStream]) -> None:
         if items.done():
             raise not_repeatable()
         started = start()
+        calls.append(started)
         items.set_result(started.reader())
         try:
             await started.ended()
@@ -74,7 +91,7 @@ def start_deferred(
 
     call = spawn(lambda: begin(follow), tasks)
     call.add_done_callback(functools.partial(_ended, items, is_closed))
-    return DeferredStream(call, items)
+    return DeferredStream(call, items, drop)
 
 
 def spawn(work: Callable[[], Awaitable[Any]], tasks: Tasks) -> "asyncio.Future[Any]":
@@ -118,12 +135,19 @@ class DeferredStream(AsyncIterator[Any]):
     """The result of a call that starts later: after its interceptors, or when a server is found.
 
     The call is cancelled when this object is deleted, so the call's task must not refer to this
-    object.
+    object. If it was never read, `drop` is called instead, once the call has started or failed.
     """
 
-    def __init__(self, call: "asyncio.Future[Any]", items: "asyncio.Future[Any]") -> None:
+    def __init__(
+        self,
+        call: "asyncio.Future[Any]",
+        items: "asyncio.Future[Any]",
+        drop: Callable[[object], None],
+    ) -> None:
         self._call = call
         self._items = items
+        self._drop = drop
+        self._was_read = False
         self._is_closed_by_reader = False
 
     def reader(self) -> "DeferredStream":
@@ -140,9 +164,14 @@ class DeferredStream(AsyncIterator[Any]):
         self._is_closed_by_reader = True
         self._call.cancel()
 
+    def drop(self) -> None:
+        """See `StartedStream`."""
+        self._items.add_done_callback(self._drop)
+
     async def __anext__(self) -> Any:
         """Return the next item, or raise the exception of the call."""
         check_running_loop(self._call.get_loop(), "the stream")
+        self._was_read = True
         if not self._items.done():  # `wait` would cost each item two iterations of the loop.
             await asyncio.wait([self._items])
         items = self._items.result()
@@ -184,6 +213,9 @@ class DeferredStream(AsyncIterator[Any]):
 
     def __del__(self) -> None:
         # The garbage collector may run in another thread, and the loop may be closed.
-        if not self._call.done():
-            with contextlib.suppress(RuntimeError):
-                self._call.get_loop().call_soon_threadsafe(self._call.cancel)
+        call_soon = self._call.get_loop().call_soon_threadsafe
+        with contextlib.suppress(RuntimeError):
+            if not self._was_read:
+                call_soon(self._items.add_done_callback, self._drop)
+            elif not self._call.done():
+                call_soon(self._call.cancel)

@@ -185,7 +185,9 @@ class InterceptedConnection(Connection):
                 request, lambda changed: follow(lambda: self.inner.start_streaming(changed))
             )
 
-        return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
+        return start_deferred(
+            request.method.name, begin, tasks=self._tasks, is_closed=lambda: self.is_closed
+        )
 
     @override
     def notify(self, request: CallRequest) -> None:

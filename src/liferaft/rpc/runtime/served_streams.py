@@ -114,6 +114,9 @@ class ServedStreams:
         sender = self._streams.senders[RESULT]
         codec = self.result_codec
         frame_bytes_max = self._request().frame_bytes_max
+        # A client that has dropped the stream waits for a chunk before it cancels the call.
+        sender.announce()
+        self._flush_soon()
         try:
             await send_all(
                 items,
