@@ -391,3 +391,26 @@ def test_quota_changes_the_limit_beyond_which_a_put_is_refused(up: Up) -> None:
 
     assert (5, True) == (refused.returncode, "liferaft quota JobQueue SIZE" in refused.stderr)
     assert 1_610_612_736 == changed["JobQueue"]["limit_bytes"]
+
+
+@pytest.mark.parametrize(
+    "put",
+    [
+        (*LIFERAFT, "queue", "put", "{0}", "job", "--key", "k", "--delay", "1"),
+        (sys.executable, "-c", "import liferaft.recipes as r; r.Jobs('{0}').put('job', key='k')"),
+    ],
+    ids=["cli", "python"],
+)
+def test_a_command_that_puts_the_key_of_its_own_job_fails(
+    up: Up, put: tuple[str, ...], capfd
+) -> None:
+    name = f"own-key-{len(put)}"
+    command = [each.format(name) for each in put]
+    with Jobs(name, cluster=up.address) as jobs:
+        job_id = jobs.put("job", key="k", attempts=1)
+        with up.start(*LIFERAFT, "queue", "work", name, "--", *command):
+            assert wait_until(lambda: jobs.counts().dead == 1)
+
+        assert "To postpone a job" in capfd.readouterr().err
+        assert 0 == up.run("queue", "put", name, "job", "--key", "k").returncode
+        jobs.delete(job_id)

@@ -13,7 +13,7 @@ from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, details, local_time, print_data, report, shortened, table
 from liferaft.cli.values import Typed, Value, read_value
 from liferaft.errors import BadInput
-from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
+from liferaft.recipes.helpers.jobs import JOB_VARIABLE, AsyncJobs, Jobs, Task, refuse_own_job
 from liferaft.recipes.job_json import CHECKED_MARK
 from liferaft.recipes.queue import Counts, Job, JobQueue, State
 
@@ -81,6 +81,8 @@ def put(
         )
     finally:
         close(stub)
+    if not is_added:
+        refuse_own_job(job_id)
     said = f"job {job_id}" if is_added else f"job {job_id} has the same key: nothing was added"
     report(json, {"id": job_id, "added": is_added}, said)
     return ExitStatus.OK
@@ -149,7 +151,7 @@ def work(
     runner = Runner(command, connection, visibility)
 
     async def handle(task: Task[msgspec.Raw]) -> None:
-        variables = {"LIFERAFT_JOB": str(task.id)}
+        variables = {JOB_VARIABLE: str(task.id)}
         await runner.run_step(task.token, task, variables, f"{_text(task)}\n".encode())
 
     async def serve() -> None:

@@ -65,6 +65,12 @@ calling_thread: Final[ContextVar[object]] = ContextVar("liferaft_thread", defaul
 is_in_handler: Final = ContextVar("liferaft_is_in_handler", default=False)
 """Whether the running code is a worker's handler, or a blocking attempt at a job."""
 
+current_attempts: Final[ContextVar[tuple[object, ...]]] = ContextVar(
+    "liferaft_current_attempts", default=()
+)
+"""The `Task` or `Firing` of each attempt that the running code belongs to. Only the context can
+tell a handler from a producer in the same process, because both may use any helper."""
+
 _CLOSED: Final = "the helper is closed"
 _SIGNAL_DELAY: Final = 0.25
 
@@ -172,7 +178,7 @@ class Blocking(Generic[HelperT]):
             raise UsageError(advice)
 
         def answer(request: _Request) -> None:
-            with call.answering(request), _around_handler(is_attempt=is_attempt):
+            with call.answering(request), _around_handler(request, is_attempt=is_attempt):
                 request.result = function(request.value)
                 refuse_generator(request.result)
                 if inspect.iscoroutine(request.result):
@@ -215,7 +221,7 @@ class Blocking(Generic[HelperT]):
 
         with self._call(hold, is_attempt=is_attempt) as call:
             for request in call.requests():
-                with call.answering(request), _around_handler(is_attempt=is_attempt):
+                with call.answering(request), _around_handler(request, is_attempt=is_attempt):
                     yield request.value
             call.result()
 
@@ -275,17 +281,28 @@ class Blocking(Generic[HelperT]):
                     call.finish()
 
 
-def _around_handler(*, is_attempt: bool) -> AbstractContextManager[None]:
+def _around_handler(request: "_Request", *, is_attempt: bool) -> AbstractContextManager[None]:
     # Other blocks, such as that of a lock, are a part of their caller's request.
-    return _as_handler() if is_attempt else nullcontext()
+    return _as_handler(request.value) if is_attempt else nullcontext()
 
 
 @contextmanager
-def _as_handler() -> Iterator[None]:
+def as_attempt(attempt: object) -> Iterator[None]:
+    """Add an attempt to `current_attempts` during a block."""
+    current_attempts.set((*current_attempts.get(), attempt))
+    try:
+        yield
+    finally:
+        # Blocks may end in any order, and in another context.
+        current_attempts.set(tuple(each for each in current_attempts.get() if each is not attempt))
+
+
+@contextmanager
+def _as_handler(attempt: object) -> Iterator[None]:
     before = is_in_handler.get()
     is_in_handler.set(True)
     try:
-        with like_a_request():
+        with like_a_request(), as_attempt(attempt):
             yield
     finally:
         is_in_handler.set(before)  # `reset` would fail for a block that ends on another thread.

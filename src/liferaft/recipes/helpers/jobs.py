@@ -2,15 +2,16 @@
 
 import asyncio
 import math
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, asynccontextmanager, suppress
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any, Final, Generic, overload
 
 from typing_extensions import override
 
-from liferaft.errors import DeadlineExceeded
+from liferaft.errors import DeadlineExceeded, UsageError
 from liferaft.recipes.errors import (
     JobLost,
     NotGranted,
@@ -27,8 +28,10 @@ from liferaft.recipes.helpers.base import (
     pause_after,
 )
 from liferaft.recipes.helpers.blocking import (
+    as_attempt,
     blocking,
     calling_thread,
+    current_attempts,
 )
 from liferaft.recipes.helpers.grant import VALID_PART, Grant, Renewal, guarded_by
 from liferaft.recipes.helpers.outcome import as_failure, is_interruption
@@ -43,6 +46,7 @@ from liferaft.recipes.queue import (
     State,
 )
 from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.protocol.handshake import KnownCluster
 from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.system.iteration import never_cut_short
 
@@ -57,6 +61,9 @@ EXIT_PAUSE: Final = 5.0
 UNCONFIRMED_MAX: Final = 10 * CONCURRENCY_MAX
 """A helper remembers this many jobs that are done, but whose completion has not counted."""
 
+JOB_VARIABLE: Final = "LIFERAFT_JOB"
+"""`liferaft queue work` gives its command the job's id in this environment variable."""
+
 
 class Task(Grant, Generic[ValueT]):
     """One attempt at a job. `attempt` counts from 1."""
@@ -68,6 +75,8 @@ class Task(Grant, Generic[ValueT]):
         self._job = job
         self._values = values
         self._has_shown_loss = False
+        # The job's cluster, until the handler has ended. A task that it has started may continue.
+        self._running_in: KnownCluster | None = None
 
     @property
     @override
@@ -234,12 +243,15 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         Raises:
             BadInput: if the value would not arrive unchanged, or an argument is out of range.
             QuotaExceeded: if the queues are full.
+            UsageError: if a handler passes the `key` of its own job. Nothing was added.
         """
         data = self._values.encode(value)
         stub = await self._connected()
-        job_id, _ = await acall(
+        job_id, is_added = await acall(
             stub.put, self._queue, data, priority, delay, key, attempts, backoff, unique
         )
+        if not is_added:
+            refuse_own_job(job_id, self._known)
         return job_id
 
     @asynccontextmanager
@@ -441,7 +453,8 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         self._attempts[job.id] = attempt
         try:
             async with guarded_by(task):
-                yield attempt
+                with _handling(task, self._known):
+                    yield attempt
                 attempt.note_return()
         except BaseException as error:
             # `guarded_by` also raises after a block that has finished with a lost job.
@@ -680,6 +693,7 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
         Raises:
             BadInput: if the value would not arrive unchanged, or an argument is out of range.
             QuotaExceeded: if the queues are full.
+            UsageError: if a handler passes the `key` of its own job. Nothing was added.
         """
         job_id = self._run(
             lambda jobs: jobs.put(
@@ -745,6 +759,35 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
     job = blocking(AsyncJobs.job)
     retry_dead = blocking(AsyncJobs.retry_dead)
     drop_dead = blocking(AsyncJobs.drop_dead)
+
+
+@contextmanager
+def _handling(task: Task[Any], cluster: KnownCluster) -> Iterator[None]:
+    task._running_in = cluster  # noqa: SLF001 - not a public attribute
+    try:
+        with as_attempt(task):
+            yield
+    finally:
+        task._running_in = None  # noqa: SLF001 - not a public attribute
+
+
+def refuse_own_job(earlier_id: int, cluster: KnownCluster | None = None) -> None:
+    """Raise `UsageError` if the job that has prevented a `put` is the one that the caller handles.
+
+    The handler expects the job to run again, but its return would complete the job. The queues of
+    one cluster share their ids, so the queue's name does not matter.
+    """
+    is_own = os.environ.get(JOB_VARIABLE) == str(earlier_id)
+    for task in current_attempts.get():
+        if isinstance(task, Task) and task.id == earlier_id and cluster is not None:
+            running_in = task._running_in  # noqa: SLF001 - not a public attribute
+            is_own |= running_in is not None and running_in.identity == cluster.identity
+    if is_own:
+        raise UsageError(
+            f"the handler of job {earlier_id} has put a job with that job's own key, so nothing was"
+            " added. To postpone a job, put it with `delay` and without `key`. Pass `unique`"
+            " instead to prevent duplicates"
+        )
 
 
 def _check_value(task: Task) -> None:
