@@ -97,6 +97,9 @@ FIELD = "class Item(msgspec.Struct): a: int{}"
         (KEY.format("NotRequired[int]"), KEY.format("int"), "Item", False),
         (FIELD.format(""), FIELD.format(" | msgspec.UnsetType = msgspec.UNSET"), "Item", True),
         (FIELD.format(""), FIELD.format(" = 1"), "Item", False),
+        (FIELD.format("; b: int = 0"), FIELD.format("; c: int = 0"), "list[Item]", True),
+        (FIELD.format("; b: int = 0"), FIELD.format(""), "Item", False),
+        (FIELD.format(""), FIELD.format("; c: int = 0"), "Item", False),
         (
             "@dataclass\nclass Item: a: int",
             "@dataclass\nclass Item: a: int = field(default_factory=int)",
@@ -364,6 +367,36 @@ def test_references_callbacks_streams_and_one_way_calls_are_converted(
     assert [item, item] == list(shop.relay(iter([item, item])))
     shop.tell(a=1, b=2)
     assert (1, 2) == server.told.get(timeout=30)
+
+
+ACCOUNTS = """
+@dataclass
+class Account:
+    {flag}: bool = False
+
+class Shop:
+    def find(self, flag: bool, count: int) -> list[Account]:
+        return [Account(flag)] * count
+    def stream(self) -> Iterator[Account]:
+        yield Account(True)
+    def ask(self, function: Callable[[], Account]) -> None:
+        function()
+"""
+
+
+def test_a_field_that_may_have_been_renamed_is_dropped_only_with_its_default(connect) -> None:
+    old, new = (module_of(ACCOUNTS.format(flag=each)) for each in ("is_blocked", "is_suspended"))
+    shop = connect(old, new)
+    text = "is set, but the receiver has is_.* instead, .* renamed. The method has run"
+
+    assert [old.Account()] == shop.find(False, 1)
+    for count in (1, 1000):
+        with pytest.raises(ProtocolError, match=text):
+            shop.find(True, count)
+    with pytest.raises(ProtocolError, match=text):
+        list(shop.stream())
+    with pytest.raises(liferaft.RemoteError, match=text):
+        shop.ask(lambda: old.Account(True))
 
 
 def test_a_stream_cannot_change_its_position(connect: Connect) -> None:
