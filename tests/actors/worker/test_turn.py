@@ -120,7 +120,9 @@ async def test_a_stop_iteration_arrives_as_a_plain_remote_error(cluster: Simulat
 @simulated
 async def test_a_query_stores_nothing(cluster: SimulatedCluster) -> None:
     cluster.worker([Probe])
-    await acall(probes["a"].peek, scripted(lambda probe: probe.note("mistake")))
+    await acall(probes["a"].peek, scripted(lambda probe: probe.notes))
+    with pytest.raises(liferaft.UsageError, match="has changed notes"):
+        await acall(probes["a"].peek, scripted(lambda probe: probe.note("mistake")))
     with pytest.raises(liferaft.RemoteError, match=r"after\(\) in a query"):
         await acall(probes["a"].peek, scripted(change_everything))
 

@@ -2,10 +2,12 @@
 
 The check takes time in proportion to the number of attributes, and not to the size of the state. So
 it misses a change inside a value, such as `self.users[name].visits += 1` or `self.items.sort()`.
+
+`Outline` guards a replicated object. A worker uses `sizes_of` and `changed_names` for an actor.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from operator import length_hint
 from types import CodeType, NoneType
@@ -32,7 +34,9 @@ class Outline:
 
     def __init__(self, instance: object) -> None:
         self._instance: Final = instance
-        self._caches: Final = _caches_of(instance) if has_custom_state(instance) else set()
+        caches = caches_of(instance) if has_custom_state(instance) else ()
+        # A defaultdict is rather an index, whose new keys a command would see on one node only.
+        self._caches: Final = {n for n in caches if not isinstance(vars(instance)[n], defaultdict)}
 
     def call(
         self,
@@ -47,14 +51,7 @@ class Outline:
         """
         attributes = self._instance.__dict__
         before = attributes.copy()
-        sizes: list[_Size] = []
-        # Plain loops, because every query pays for them, and a comprehension costs a call.
-        for attribute, value in before.items():
-            if type(value) not in _IMMUTABLE:
-                ends = None
-                if isinstance(value, _ORDERED):
-                    ends = next(iter(value), None), next(reversed(value), None)
-                sizes.append((attribute, value, length_hint(value), ends))
+        sizes = sizes_of(before)
         try:
             return guard.call(query, arguments)
         finally:
@@ -71,32 +68,48 @@ class Outline:
     def _refuse(self, query: str, before: dict[str, Any], sizes: list[_Size]) -> None:
         """Undo assignments and additions, and raise `UsageError`, unless only caches differ."""
         now = vars(self._instance)
-        names = [name for name in before | now if name not in self._caches]
-        assigned = [
-            name for name in names if now.get(name, _ABSENT) is not before.get(name, _ABSENT)
-        ]
-        resized = {
-            name: (value, length, ends)
-            for name, value, length, ends in sizes
-            if name not in self._caches and length_hint(value) != length
-        }
-        if not assigned and not resized:
+        changed = changed_names(now, before, sizes) - self._caches
+        if not changed:
             return
+        resized = [
+            (value, length, ends)
+            for name, value, length, ends in sizes
+            if name in changed and length_hint(value) != length
+        ]
         now.clear()
         now.update(before)
         effect = "Its assignments and additions were undone"
-        for value, length, ends in resized.values():
+        for value, length, ends in resized:
             if ends is None or not _shorten(value, length, *ends):
                 effect = (
                     "The change could not be undone. Other nodes repair it at their next"
                     " comparison, but a single node keeps it, so check your data"
                 )
-        changed = ", ".join(sorted({*assigned, *resized}))
+        names = ", ".join(sorted(changed))
         raise UsageError(
-            f"the query {query} has changed {changed}, which the other nodes would not see."
+            f"the query {query} has changed {names}, which the other nodes would not see."
             f" {effect}. Only read in a query, as with `get` instead of `setdefault` or the `[]` of"
             " a defaultdict, or remove @liferaft.query"
         )
+
+
+def sizes_of(attributes: Mapping[str, object]) -> list[_Size]:
+    """Measure the attributes whose values can change their length."""
+    sizes: list[_Size] = []
+    # A plain loop, because every query pays for it, and a comprehension costs a call.
+    for name, value in attributes.items():
+        if type(value) not in _IMMUTABLE:
+            ends = None
+            if isinstance(value, _ORDERED):
+                ends = next(iter(value), None), next(reversed(value), None)
+            sizes.append((name, value, length_hint(value), ends))
+    return sizes
+
+
+def changed_names(now: dict[str, Any], before: dict[str, Any], sizes: list[_Size]) -> set[str]:
+    """Return the attributes that were assigned or deleted, or no longer have their `sizes`."""
+    assigned = {n for n in before | now if now.get(n, _ABSENT) is not before.get(n, _ABSENT)}
+    return assigned | {name for name, value, length, _ in sizes if length_hint(value) != length}
 
 
 def _shorten(value: Any, length: int, first: object, last: object) -> bool:
@@ -113,17 +126,14 @@ def _shorten(value: Any, length: int, first: object, last: object) -> bool:
     return True
 
 
-def _caches_of(instance: object) -> set[str]:
+def caches_of(instance: object) -> set[str]:
     """Return the attributes that `liferaft_snapshot` does not need. A query may fill them."""
     attributes, state = vars(instance), encoded_state("", instance)
     before = attributes.copy()
     caches = set()
     # While the state is empty, the hook may not get to an attribute that it needs later.
     named = _names_in(getattr(getattr(instance, SNAPSHOT_METHOD), "__code__", None))
-    # A defaultdict is rather an index, whose new keys a command would see on one node only.
-    for name in (
-        name for name in before if name not in named and not isinstance(before[name], defaultdict)
-    ):
+    for name in (name for name in before if name not in named):
         del attributes[name]
         try:
             if encoded_state("", instance) == state:
