@@ -26,5 +26,8 @@ EXACT_VALUES_LEVEL: Final = 4
 SUMMARY_LEVEL: Final = EXACT_VALUES_LEVEL
 """From this level on, the members ask each other for a `StatusSummary`, not the whole status."""
 
-LEVEL: Final = EXACT_VALUES_LEVEL
+DEFAULTS_LEVEL: Final = 5
+"""From these rules on, `ActorStore` keeps the notes of `actors.state.field_defaults`."""
+
+LEVEL: Final = DEFAULTS_LEVEL
 """The level of this program. Raise it if older programs would misunderstand a new feature."""

@@ -3,6 +3,7 @@
 import sys
 import threading
 from contextlib import closing
+from dataclasses import dataclass
 from importlib.metadata import version
 
 import liferaft
@@ -22,8 +23,16 @@ class Journal:
         return self.entries[name]
 
 
+@dataclass
+class Cover:
+    """A stored record, so that workers try to note its defaults on nodes of each release."""
+
+    color: str = "red"
+
+
 class Diary:
     def __init__(self) -> None:
+        self.cover = Cover()
         self.entries: liferaft.History[int] = liferaft.History()
 
     def append(self, number: int) -> None:

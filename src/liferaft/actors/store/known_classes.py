@@ -1,4 +1,4 @@
-"""`KnownClasses`: the modules, initial values and limits that each class has had.
+"""`KnownClasses`: the modules, initial values, limits and defaults that each class has had.
 
 `SchemaHistory` has the rest of a class's past. This part is separate because nodes of 0.1.0 lack
 it: it stores nothing and refuses nothing until the cluster has strict rules.
@@ -61,10 +61,12 @@ class KnownClasses(StatePart):
     """Refuses a class that would get the wrong actors, or could not return their values.
 
     Invariant: `_records` does not exist before the strict rules. So the digests are those of 0.1.0
-    until then, and such a node can load the snapshots.
+    until then, and such a node can load the snapshots. Likewise, `_notes` does not exist before
+    `DEFAULTS_LEVEL`. It has bytes that only workers decode; see `state.field_defaults`.
     """
 
     _records: dict[str, _Record]
+    _notes: dict[str, bytes]
 
     def __init__(self, usage: Usage, placement: Placement) -> None:
         self._usage = usage
@@ -140,6 +142,21 @@ class KnownClasses(StatePart):
                     free_bytes -= size_bytes
         return dict(record.initial)
 
+    def notes_of(self, name: str) -> bytes:
+        """Return the notes on a class's defaults. They end with its last actor and worker."""
+        stats = self._usage.classes.get(name)
+        notes: dict[str, bytes] = vars(self).get("_notes", {})
+        return notes.get(name, b"") if stats and (stats.actors or stats.workers) else b""
+
+    def swap_notes(self, old: dict[str, bytes], new: dict[str, bytes]) -> bool:
+        """Replace the notes of some classes, unless another worker has changed them meanwhile."""
+        if any(self.notes_of(name) not in (old.get(name), new[name]) for name in new):
+            return False
+        for name, notes in new.items():
+            if len(notes) <= TYPES_BYTES_MAX:
+                vars(self).setdefault("_notes", {})[name] = notes
+        return True
+
     def note_modules(self, worker: StoredWorker) -> None:
         """Remember the modules of a worker that leaves. Until now, its own record had them."""
         for name, outline in worker.outlines.items() if has_strict_rules() else ():
@@ -151,6 +168,9 @@ class KnownClasses(StatePart):
         return records.setdefault(name, _Record((), {}, ()))
 
     def _forget_unused(self) -> None:
+        for name in list(vars(self).get("_notes", {})):
+            if not self.notes_of(name):
+                del self._notes[name]
         for name, record in list(vars(self).get("_records", {}).items()):
             stats = self._usage.classes.get(name)
             if stats is None or stats.description is None:

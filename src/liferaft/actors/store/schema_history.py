@@ -181,7 +181,8 @@ def problem_after(
         if found := mismatch(name, "the class", wanted):
             if name in writers:
                 return f"{found}. Give the function's result and the attribute the same type"
-            return f"{found}. {_advice_to_convert(name, types[name], wanted, new.code.version + 1)}"
+            advice = advice_to_convert(name, types[name], wanted, new.code.version + 1)
+            return f"{found}. Restore the old type. {advice}"
     return None
 
 
@@ -205,9 +206,10 @@ def _functions_of(new: WorkerClass) -> dict[str, int]:
     }
 
 
-def _advice_to_convert(
+def advice_to_convert(
     name: str, stored: tuple[StoredType, ...], wanted: StoredType, version: int
 ) -> str:
+    """Return the lines of a migration to `version`, as the second of two ways forward."""
     parameter = "snapshot" if name == CUSTOM_STATE else name
     # With the same name, the function would silently replace that of an earlier version.
     function = f"{parameter}_to_v{version}"
@@ -227,7 +229,7 @@ def _advice_to_convert(
         old = "OLD"
         note = f"Replace OLD by the type that `{newest.annotation}` was before. {_OLD_CLASS}"
     return (
-        f"Restore the old type. Or write `def {function}({parameter}: {old}) ->"
+        f"Or write `def {function}({parameter}: {old}) ->"
         f" {wanted.annotation}`, set `liferaft_version = {version}`, and add"
         f" `{version}: {{{_literal(name)}: {function}}}` to `liferaft_migrations`. {note}"
     )

@@ -2,7 +2,7 @@
 
 Pages are never rewritten. An item that was stored before a field was added gets that field's
 default each time it is read, so a new default would silently change the item. The worker refuses
-such a page instead.
+such a page instead. `actors.state.field_defaults` uses the same paths to refuse a whole class.
 
 A field is identified by its path in the encoded data, because the names of record classes can
 change and need not be unique.
@@ -28,6 +28,31 @@ _PATHS_PER_RECORD_MAX: Final = 16
 """A recursive record type has infinitely many paths. Only this many of the shortest are checked."""
 
 
+class StoredField(NamedTuple):
+    """A field of a stored record."""
+
+    record: RecordConverter
+    position: int
+
+    @property
+    def name(self) -> str:
+        """The name in the class."""
+        return self.record.layout.fields[self.position].name
+
+    @property
+    def default(self) -> bytes:
+        """The encoded constant default, or `b""` if the field has none."""
+        return (*encoded_defaults(*self), b"")[0]
+
+    def has_default(self, encoded: bytes) -> bool:
+        """Return whether the default is one that an earlier version of the class has encoded."""
+        # Different bytes can still mean the same default, if the default is a record whose class
+        # has gained a field. So encode the earlier one with the current class, and compare that.
+        converter = self.record.children[self.position]
+        earlier = converter.unpack(make_decoder(converter.wire_type()).decode(encoded))
+        return encode(converter.pack(earlier)) in encoded_defaults(*self)
+
+
 class _Place(NamedTuple):
     path: str
     slot: str
@@ -39,8 +64,20 @@ def defaults_by_path(hint: Any) -> dict[str, bytes]:
     """Return the encoded constant default of each field in a type, or `b""` if it has none."""
     compiler = Compiler(Mode.STATE)
     return {
-        each.path: (*encoded_defaults(each.record, each.position), b"")[0]
+        each.path: StoredField(each.record, each.position).default
         for each in _places(compiler.compile(hint).wire_type(), compiler)
+    }
+
+
+def fields_by_record(hint: Any) -> dict[str, dict[str, StoredField]]:
+    """Return the fields of each record in a type, by the record's path and their stored keys."""
+    compiler = Compiler(Mode.STATE)
+    return {
+        path: {
+            key: StoredField(record, position)
+            for position, key in enumerate(record.struct.__struct_encode_fields__)
+        }
+        for path, record in _records(compiler.compile(hint).wire_type(), compiler)
     }
 
 
@@ -52,12 +89,8 @@ def make_default_check(hint: Any, changed: Mapping[str, bytes]) -> msgspec.msgpa
 
     @cache
     def has_same_value(path: str) -> bool:
-        # Different bytes can still mean the same default, if the default is a record whose class
-        # has gained a field. So encode the first default with the current class, and compare that.
         place = places[path]
-        converter = place.record.children[place.position]
-        first = converter.unpack(make_decoder(converter.wire_type()).decode(changed[path]))
-        return encode(converter.pack(first)) in encoded_defaults(place.record, place.position)
+        return StoredField(place.record, place.position).has_default(changed[path])
 
     def check(record: object) -> None:
         for path, slot, owner, position in places.values():
@@ -83,6 +116,16 @@ def make_default_check(hint: Any, changed: Mapping[str, bytes]) -> msgspec.msgpa
 
 
 def _places(wire_type: Any, compiler: Compiler) -> Iterator[_Place]:
+    for path, record in _records(wire_type, compiler):
+        for index, slot in enumerate(record.struct.__struct_fields__):
+            yield _Place(f"{path}.{_key_of(record.struct, index)}", slot, record, index)
+
+
+def _key_of(struct: Any, index: int) -> object:
+    return index if struct.__struct_config__.array_like else struct.__struct_encode_fields__[index]
+
+
+def _records(wire_type: Any, compiler: Compiler) -> Iterator[tuple[str, RecordConverter]]:
     records = {each.struct: each for each in compiler.records.values()}
     visits = Counter[type]()
     found = [("", wire_type)]
@@ -98,7 +141,6 @@ def _places(wire_type: Any, compiler: Compiler) -> Iterator[_Place]:
             config = hint.__struct_config__
             prefix = path if config.tag is None else f"{path}<{config.tag}>"
             for index, slot in enumerate(hint.__struct_fields__):
-                key = index if config.array_like else hint.__struct_encode_fields__[index]
-                found += [(f"{prefix}.{key}", hint.__annotations__[slot])]
-                if hint in records:
-                    yield _Place(f"{prefix}.{key}", slot, records[hint], index)
+                found += [(f"{prefix}.{_key_of(hint, index)}", hint.__annotations__[slot])]
+            if hint in records:
+                yield prefix, records[hint]
