@@ -113,9 +113,16 @@ def test_a_renamed_attribute_of_a_declared_exception_is_refused():
 
 @pytest.mark.parametrize(
     ("received", "sent"),
-    [("a: int; is_blocked: bool", RENAMED), ("a: int = 0", RENAMED), (OLD, "a: int = 0")],
+    [
+        ("a: int; is_blocked: bool", RENAMED),
+        ("a: int = 0", RENAMED),
+        (OLD, "a: int = 0"),
+        (OLD, "a: int = 0; never_set: bool"),
+        (OLD, f"{RENAMED}; is_blocked: bool"),
+        ("unannotated: int = 0", RENAMED),
+    ],
 )
 def test_an_exception_keeps_its_class_if_no_default_can_hide_a_value(received, sent):
     client, server = (release(OLD, attributes=each) for each in (received, sent))
 
-    assert isinstance(as_exception(server, client), client.Refused)
+    assert isinstance(as_exception(server, client, unannotated=1), client.Refused)

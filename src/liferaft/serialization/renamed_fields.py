@@ -49,8 +49,6 @@ class RenamingCheck:
                 cls, name = error.args
                 missing[cls] = f"{cls.__name__}.{name}"
             except msgspec.ValidationError as error:
-                if not missing:
-                    return  # Only the faster decoder of the codec accepts this value.
                 names = " or ".join(missing.values())
                 raise Mismatch(
                     f"{error}, and {names} is missing, so it {RENAMING_ADVICE}"

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import asdict, field, make_dataclass
+from typing import TypedDict
 from unittest import mock
 
 import msgspec
@@ -134,6 +135,19 @@ def test_an_added_field_may_get_a_wider_type_or_a_default_that_has_a_further_fie
 
     deploy(order(line()), order(line(19)), order(wider))
     deploy(order(make_dataclass("Line", [])), release(), release(("note", str, "")))
+
+
+def test_a_key_that_may_be_absent_has_no_default_to_keep():
+    def release(hint):
+        return order(TypedDict("Line", {"cents": int, "tax": hint}, total=False))
+
+    deploy(order(TypedDict("Line", {"cents": int})), release(int), release(int | None))
+
+
+def test_a_field_without_a_default_may_get_one():
+    required = make_dataclass("Line", [("cents", int), ("tax", int)])
+
+    deploy(migrating(line(), required), migrating(line(), line(19)))
 
 
 def test_a_default_that_no_longer_fits_its_field_has_changed():

@@ -6,14 +6,17 @@ import functools
 import threading
 from collections import defaultdict
 from decimal import Decimal
+from unittest import mock
 
 import pytest
 
 import liferaft
-from liferaft import History, UsageError
+from liferaft import ConfigurationError, History, UsageError
 from liferaft.testing import LocalActors
 
 pytestmark = pytest.mark.slow
+
+HOOKS = "liferaft_snapshot", "liferaft_restore"
 
 
 class Invoices:
@@ -100,6 +103,21 @@ def test_a_query_may_change_what_is_not_stored(code):
 def test_an_iterator_may_keep_its_position_in_an_attribute():
     with LocalActors(Invoices):
         assert [1, 2] == list(liferaft.Actors(Invoices)["a"])
+
+
+def test_a_class_with_hooks_and_slots_still_runs_its_queries():
+    members = {name: vars(WithHooks)[name] for name in ("__init__", "run", *HOOKS)}
+    cls = type("WithSlots", (), {"__slots__": ("last", "due", "cache"), **members})
+
+    with LocalActors(cls):
+        liferaft.Actors(cls)["a"].run("self.last")
+
+
+def test_a_class_starts_if_the_search_for_its_caches_fails():
+    search = mock.patch("liferaft.actors.classes.caches_of", side_effect=ConfigurationError)
+
+    with search, LocalActors(WithHooks):
+        liferaft.Actors(WithHooks)["a"].run("self.cache = {}")
 
 
 def test_with_hooks_only_the_attributes_of_the_snapshot_count():
