@@ -1,6 +1,6 @@
 """The converter that lets pydantic check the constraints which msgspec cannot check.
 
-It exists only in the converters for new values (`compiler.NewValues`). A log, a state and a
+It exists only in the converters for new values (`modes.NewValues`). A log, a state and a
 signature use other converters, so no constraint can change them.
 """
 
