@@ -4,17 +4,21 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import pairwise
+from typing import ClassVar
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 import liferaft
 from liferaft.cluster.early_snapshots import PAUSE_FACTOR, UNCOMPARED_SECONDS
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
+from liferaft.cluster.upgrades.coordinator import UpgradeCoordinator
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import Configuration, Snapshot
 from liferaft.recipes.todo import TodoList
 from liferaft.testing.sim.settings import Settings
 from liferaft.testing.simulated import SimulatedCluster
+from tests.cluster.upgrades.banks import Cents, Euros, call, roll
 from tests.replicated.schedules.harness import machine_of
 from tests.support.stubs import stub_of
 
@@ -123,9 +127,10 @@ def test_a_state_that_cannot_be_stored_is_not_tried_while_the_node_is_idle():
         cluster.sleep(UNCOMPARED_SECONDS + 1)
         node = cluster.world.nodes["n1"]
         assert node.event_log.is_state_unstorable
-        node.machine.snapshot = pytest.fail
+        node.machine.snapshot = Mock()
 
         cluster.sleep(3 * UNCOMPARED_SECONDS)
+        node.machine.snapshot.assert_not_called()
 
 
 def test_a_follower_that_was_away_gets_entries_and_then_stores_them(caplog):
@@ -187,8 +192,46 @@ def test_slow_snapshots_become_rare():
             await write_blobs(manifest)
 
         node.blobs.writer.write = write_slowly
-        for _ in range(12):
+        for _ in range(16):
             write(cluster)
             cluster.sleep(20.0)
 
-    assert min(second - first for first, second in pairwise(times)) > 4.0 * PAUSE_FACTOR
+    assert min(second - first for first, second in pairwise(times[1:])) > 4.0 * PAUSE_FACTOR
+
+
+def test_one_stall_does_not_suspend_the_snapshots():
+    with running(size=1) as cluster:
+        node, stalls = cluster.world.nodes["n1"], [60.0]
+        write_blobs = node.blobs.writer.write
+
+        async def write_after_a_stall(manifest):
+            await asyncio.sleep(stalls.pop() if stalls else 0.0)
+            await write_blobs(manifest)
+
+        node.blobs.writer.write = write_after_a_stall
+        write(cluster)
+        cluster.sleep(MINUTE)
+        index = write(cluster)
+        cluster.sleep(MINUTE)
+
+        assert stored(cluster)["n1"] >= index
+
+
+class Converted(Cents):
+    """Its migration arms no timer, which would cause a snapshot too."""
+
+    liferaft_migrations: ClassVar = {2: lambda self: self._convert("1")}
+
+
+def test_a_migration_is_stored_if_the_snapshot_after_the_change_is_missed(monkeypatch):
+    monkeypatch.setattr(UpgradeCoordinator, "_store_state", AsyncMock())
+    with SimulatedCluster({"Till": Euros}, size=1, checks_class=False) as cluster:
+        call(cluster, "put", "1", 100)
+        cluster.sleep(MINUTE)
+        cluster.run(cluster.world.nodes["n1"].driver.take_snapshot)
+        before = stored(cluster)["n1"]
+        roll(cluster, Converted)
+        cluster.sleep(MINUTE)
+
+        assert cluster.replica("n1").balances == {"1": 100}
+        assert stored(cluster)["n1"] > before

@@ -206,6 +206,133 @@ def test_the_operator_accepts_the_new_results_on_any_one_node(accepting):
         assert keys(cluster) == ["new-a", "new-b", "new-c"]
 
 
+@contextmanager
+def halted_beside_a_node_that_was_away() -> Iterator[SimulatedCluster]:
+    with running(size=3) as cluster:
+        outbox = stub_of(cluster, Outbox)
+        cluster.run(outbox.keys())
+        cluster.run(cluster.world.shut_down("n3"))
+        cluster.run(outbox.add("a"))
+        crash(cluster, "n1", "n2")
+        library.prefix.return_value = "new-"
+        restart(cluster)
+
+        assert halted(cluster) == ["n1", "n2"]
+        yield cluster
+
+
+def test_a_node_that_was_away_does_not_spread_its_unchecked_results():
+    with halted_beside_a_node_that_was_away() as cluster:
+        for node in cluster.nodes:
+            cluster.run(cluster.world.shut_down(node))
+        library.prefix.return_value = "old-"
+        restart(cluster, compare_interval=1.0)
+
+        assert [list(cluster.replica(node).texts) for node in cluster.nodes] == 3 * [["old-a"]]
+
+
+@pytest.mark.parametrize("accepting", ["n1", "n3"])
+def test_the_operator_accepts_the_results_of_a_node_that_was_away(accepting):
+    with halted_beside_a_node_that_was_away() as cluster:
+        cluster.run(cluster.world.shut_down(accepting))
+        restart(cluster, accepting=accepting)
+
+        assert halted(cluster) == []
+        assert keys(cluster) == ["new-a"]
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_a_node_whose_own_start_was_right_is_copied(has_snapshot):
+    with running(size=3) as cluster:
+        cluster.run(stub_of(cluster, Outbox).add("a"))
+        cluster.sleep(1.0)
+        if has_snapshot:
+            cluster.run(cluster.world.nodes["n3"].driver.take_snapshot)
+        crash(cluster)
+        library.prefix.side_effect = lambda: (
+            "old-" if current_machine() is cluster.world.machines["n3"] else "new-"
+        )
+        restart(cluster)
+
+        assert [list(cluster.replica(node).texts) for node in cluster.nodes] == 3 * [["old-a"]]
+
+
+def test_a_node_checks_the_replay_after_a_copied_state():
+    with running(size=3) as cluster:
+        outbox = stub_of(cluster, Outbox)
+        cluster.run(outbox.add("a"))
+        for text in "bc":
+            crash(cluster, "n2")
+            library.prefix.return_value = f"{text}-"
+            restart(cluster)
+            cluster.run(outbox.add(text))
+        cluster.sleep(1.0)
+
+        assert list(cluster.replica("n2").texts) == ["old-a", "b-b", "c-c"]
+
+
+def test_no_query_sees_the_middle_of_a_wrong_replay():
+    with running() as cluster:
+        for text in "abcdef":
+            cluster.run(stub_of(cluster, Outbox).add(text))
+        crash(cluster)
+
+        def answer_slowly() -> str:
+            current_machine().work(0.5)
+            return "new-"
+
+        library.prefix.side_effect = answer_slowly
+        cluster.run(cluster.restart("n1"))
+
+        with pytest.raises(LiferaftError):
+            keys(cluster, reads="stale")
+
+
+def test_a_replay_that_is_not_checked_yet_is_not_compared():
+    with running() as cluster:
+        for text in "abcdef":
+            cluster.run(stub_of(cluster, Outbox).add(text))
+            cluster.sleep(1.0)
+        crash(cluster)
+        library.prefix.return_value = "new-"
+        restart(cluster, compare_interval=0.5)
+        node = cluster.world.nodes["n1"]
+        digests = [cluster.run(node.comparison.digest_at(node._cluster(), n)) for n in range(4, 20)]
+
+        assert not any(digests)
+
+
+def test_an_added_object_does_not_end_the_check():
+    with running() as cluster:
+        cluster.run(stub_of(cluster, Outbox).add("a"))
+        crash(cluster)
+        library.prefix.return_value = "new-"
+        objects = cluster.world._objects
+        cluster.world._objects = lambda: objects() | {"Greeter": Varying()}
+        restart(cluster)
+
+        assert "Greeter" in machine_of(cluster, "n1").objects
+        assert machine_of(cluster, "n1").outcomes.differs
+
+
+def test_a_node_with_another_release_ignores_the_note():
+    with running() as cluster:
+        cluster.run(stub_of(cluster, Outbox).add("a"))
+        crash(cluster)
+        library.prefix.return_value = "new-"
+        make_node = cluster.world._make_node
+
+        def make_newer_node(node_id):
+            setup = make_node(node_id)
+            setup.release = "9.0"
+            return setup
+
+        cluster.world._make_node = make_newer_node
+        restart(cluster)
+
+        assert keys(cluster) == ["new-a"]
+
+
 def test_the_commands_during_a_snapshot_are_checked():
     with running() as cluster:
         outbox, node = stub_of(cluster, Outbox), cluster.world.nodes["n1"]
@@ -374,11 +501,34 @@ class Seats:
         return list(self.free)
 
 
+class Stock:
+    def __init__(self) -> None:
+        self.counts: dict[str, int] = {}
+
+    def grow(self) -> None:
+        self.counts |= {"tea": 1, "milk": 2}
+
+    def listed(self) -> dict[str, int]:
+        return self.counts
+
+    def liferaft_snapshot(self) -> list[tuple[str, int]]:
+        return sorted(self.counts.items())
+
+    def liferaft_restore(self, state: list[tuple[str, int]]) -> None:
+        self.counts = dict(state)
+
+
 @pytest.mark.parametrize(
     ("cls", "method"),
-    [(Varying, "typed"), (Varying, "untyped"), (Varying, "model"), (Seats, "listed")],
+    [
+        (Varying, "typed"),
+        (Varying, "untyped"),
+        (Varying, "model"),
+        (Seats, "listed"),
+        (Stock, "listed"),
+    ],
 )
-def test_the_order_of_a_set_may_differ(cls, method):
+def test_the_order_of_a_set_or_of_a_custom_snapshot_may_differ(cls, method):
     with running(cls) as cluster:
         stub = stub_of(cluster, cls)
         library.order.side_effect = iter
@@ -447,6 +597,10 @@ def test_the_outcomes_of_an_entry_that_a_repair_has_cut_off_are_ignored(last_ind
     overwrite_line(disk, "/data/committed", msgspec.json.encode(note))
 
     assert read_note(disk, "/data", 3, last_index) == Note(EntryId(3, 7), 3, expected)
+
+
+def test_a_fetched_snapshot_that_is_not_loaded_yet_has_no_note():
+    assert outcomes_after([1], [2]).note(1) is None
 
 
 def test_the_note_of_an_old_cluster_fits_into_its_line():

@@ -29,6 +29,7 @@ async def keep_replays_short(
 ) -> None:
     """Take the early snapshots of one node, until cancelled."""
     loop = asyncio.get_running_loop()
+    previous = 0.0
     while True:
         await comparison.wait_round(UNCOMPARED_SECONDS)
         is_needed = outcomes.last.index > store.base.index
@@ -38,4 +39,7 @@ async def keep_replays_short(
             # The event log reports a failure, and the next round tries again.
             with contextlib.suppress(LiferaftError, OSError):
                 await driver.take_snapshot(is_early=True)
-            await asyncio.sleep(PAUSE_FACTOR * (loop.time() - began))
+            seconds = loop.time() - began
+            # One long duration may be a stall of the machine, which says nothing about the state.
+            await asyncio.sleep(PAUSE_FACTOR * min(seconds, previous))
+            previous = seconds

@@ -120,7 +120,7 @@ def test_only_the_new_key_of_a_dict_is_removed(kind):
 
 
 @pytest.mark.parametrize("kind", [list, deque])
-@pytest.mark.parametrize("before", [[], ["ann"], ["ann", "eve"]])
+@pytest.mark.parametrize("before", [[], ["ann"], ["eve", "ann"]])
 def test_an_append_is_undone(kind, before):
     shop = Shop()
     stub = ManualClock(shop).stub
@@ -133,7 +133,9 @@ def test_an_append_is_undone(kind, before):
 
 
 @pytest.mark.parametrize(
-    ("before", "position"), [(["ann", "ann"], 0), (["ann", "eve"], 1)], ids=["first", "inside"]
+    ("before", "position"),
+    [(["ann", "ann"], 0), (["ann", "eve"], 1), (["ann", "eve", "eve"], 1)],
+    ids=["first", "inside", "before equal items"],
 )
 def test_an_insertion_deletes_no_other_item(before, position):
     shop = Shop()

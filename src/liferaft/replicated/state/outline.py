@@ -21,8 +21,8 @@ from liferaft.rpc.schema.members import SNAPSHOT_METHOD
 
 ResultT = TypeVar("ResultT")
 
-_Size = tuple[str, object, int, tuple[object, object] | None]
-"""An attribute's name, its value, the length of that value, and its first and last key or item."""
+_Size = tuple[str, object, int, object]
+"""An attribute's name, its value, the length of that value, and its last key or item."""
 
 _ABSENT: Final = object()
 _ORDERED: Final = (dict, list, deque)
@@ -72,15 +72,15 @@ class Outline:
         if not changed:
             return
         resized = [
-            (value, length, ends)
-            for name, value, length, ends in sizes
+            (value, length, last)
+            for name, value, length, last in sizes
             if name in changed and length_hint(value) != length
         ]
         now.clear()
         now.update(before)
         effect = "Its assignments and additions were undone"
-        for value, length, ends in resized:
-            if ends is None or not _shorten(value, length, *ends):
+        for value, length, last in resized:
+            if not (isinstance(value, _ORDERED) and _shorten(value, length, last)):
                 effect = (
                     "The change could not be undone. Other nodes repair it at their next"
                     " comparison, but a single node keeps it, so check your data"
@@ -99,10 +99,8 @@ def sizes_of(attributes: Mapping[str, object]) -> list[_Size]:
     # A plain loop, because every query pays for it, and a comprehension costs a call.
     for name, value in attributes.items():
         if type(value) not in _IMMUTABLE:
-            ends = None
-            if isinstance(value, _ORDERED):
-                ends = next(iter(value), None), next(reversed(value), None)
-            sizes.append((name, value, length_hint(value), ends))
+            last = next(reversed(value), None) if isinstance(value, _ORDERED) else None
+            sizes.append((name, value, length_hint(value), last))
     return sizes
 
 
@@ -112,14 +110,14 @@ def changed_names(now: dict[str, Any], before: dict[str, Any], sizes: list[_Size
     return assigned | {name for name, value, length, _ in sizes if length_hint(value) != length}
 
 
-def _shorten(value: Any, length: int, first: object, last: object) -> bool:
+def _shorten(value: Any, length: int, last: object) -> bool:
     """Delete what was added at the end of a dict or a list; return False after other changes."""
     if len(value) <= length:
         return False
     added = [*islice(reversed(value), len(value) - length + 1)]
     # If the query has inserted an item, or has moved a key to the end as a cache does, the last
-    # ones include old ones.
-    if length and (added.pop() is not last or next(iter(value)) is not first):
+    # ones include the old last one. A list may also have that object twice.
+    if length and (added.pop() is not last or any(each is last for each in added)):
         return False
     for key in added:
         del value[key if isinstance(value, dict) else -1]
