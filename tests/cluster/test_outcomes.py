@@ -273,12 +273,13 @@ def test_a_node_checks_the_replay_after_a_copied_state():
 
 def test_no_query_sees_the_middle_of_a_wrong_replay():
     with running() as cluster:
-        for text in "abcdef":
-            cluster.run(stub_of(cluster, Outbox).add(text))
+        outbox = stub_of(cluster, Outbox)
+        for number in range(100):
+            cluster.run(outbox.add(str(number)))
         crash(cluster)
 
         def answer_slowly() -> str:
-            current_machine().work(0.5)
+            current_machine().work(0.05)
             return "new-"
 
         library.prefix.side_effect = answer_slowly

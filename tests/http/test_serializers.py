@@ -16,6 +16,7 @@ import liferaft
 from liferaft.http import Gateway
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.server.directory import read_description
+from liferaft.serialization.hiding import MASK
 from tests.http.test_gateway import client_of
 from tools.memory_network import MemoryNetwork
 
@@ -86,6 +87,27 @@ class Login(BaseModel):
         return password.get_secret_value()
 
 
+class Session(BaseModel):
+    login: Login | None = Field(None, exclude_if=lambda login: login is None)
+
+
+class Team(BaseModel):
+    members: list[Login]
+
+    @pydantic.model_serializer(mode="wrap")
+    def _write(self, write):
+        return write(self)
+
+
+@dataclasses.dataclass
+class Decorated:
+    number: str
+
+    @field_serializer("number")
+    def _mask(self, number: str) -> str:
+        return last_digits(number)
+
+
 def returning(hint: Any, value: Any) -> type:
     class Shop:
         def get(self) -> hint:
@@ -138,7 +160,11 @@ async def test_pydantic_writes_a_model_whose_class_the_gateway_has(value):
     ("hint", "has_class"),
     [
         *((type(each), False) for each in MODELS),
-        *((hint, has) for hint in (Plain, list[Masked], Iterator[Masked]) for has in (True, False)),
+        *(
+            (hint, has)
+            for hint in (Plain, Decorated, list[Masked], Iterator[Masked])
+            for has in (True, False)
+        ),
     ],
 )
 async def test_otherwise_the_method_is_left_out_with_the_reason(hint, has_class, caplog):
@@ -170,6 +196,28 @@ async def test_a_serializer_reveals_no_secret(has_class):
     shop = returning(Login, Login(password=SecretStr("PRIVATE")))()
     async with web_of(shop, has_class=has_class) as web:
         assert (await web.post("/Shop/get")).json() == {"password": "**********"}
+
+
+@pytest.mark.parametrize("hint", [Session, Team])
+async def test_pydantic_writes_no_record_with_a_secret(hint):
+    async with web_of(returning(hint, None)(), has_class=True) as web:
+        answer = await web.post("/Shop/get")
+
+    assert answer.status_code == 404
+    assert "a record with a secret" in answer.json()["detail"]
+
+
+async def test_the_mask_of_a_secret_is_refused_beside_a_serializer():
+    class Payment(Card):
+        code: SecretStr
+
+    class Shop:
+        def pay(self, payment: Payment) -> None: ...
+
+    async with web_of(Shop(), has_class=False) as web:
+        answer = await web.post("/Shop/pay", json={"payment": {"number": "1", "code": MASK}})
+
+    assert answer.status_code == 422
 
 
 class User(BaseModel):

@@ -1,13 +1,16 @@
 """pydantic checks the constraints that msgspec cannot, wherever a new value is admitted."""
 
+import asyncio
+import contextlib
 import dataclasses
 import datetime as dt
+import math
 import sys
 import uuid
 from collections import deque
 from collections.abc import Iterator
 from decimal import Decimal
-from typing import Annotated, Any, NamedTuple, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 
 import annotated_types
 import attrs
@@ -30,6 +33,7 @@ from liferaft.rpc.wire.codec import ArgumentsCodec
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.values import JsonCodec
 from liferaft.testing import SimulatedCluster
+from tests.actors.harness import simulated
 from tests.http.test_gateway import client_of
 from tests.replicated.commands import ALICE, Log, result_of
 from tools.memory_network import MemoryNetwork
@@ -85,10 +89,62 @@ class Account:
     _check = pydantic.field_validator("iban")(german)
 
 
-def account(iban: str) -> Account:
-    made = Account("DE")
-    made.iban = iban
-    return made
+def changed(record: Any, **fields: Any) -> Any:
+    vars(record).update(fields)
+    return record
+
+
+@pydantic.dataclasses.dataclass(config={"regex_engine": "python-re", "str_max_length": 3})
+class Configured:
+    word: Annotated[str, Field(pattern="^(?!x)")] = "x"
+
+
+def after_start(end: int, info: pydantic.ValidationInfo) -> int:
+    assert end > info.data["start"]
+    return end
+
+
+@pydantic.dataclasses.dataclass
+class Period:
+    start: int
+    end: Annotated[int, AfterValidator(after_start)]
+
+
+@pydantic.dataclasses.dataclass
+class Login:
+    phrase: str = dataclasses.field(repr=False)
+
+    _hide = pydantic.field_validator("phrase")(lambda text: "*" * len(text))
+
+
+@dataclasses.dataclass
+class Transfer:
+    iban: str
+
+    _check = pydantic.field_validator("iban")(german)
+
+
+@dataclasses.dataclass
+class Optionals:
+    word: Word = ""
+
+
+class Positive(annotated_types.GroupedMetadata):
+    def __iter__(self):
+        yield annotated_types.Gt(0)
+
+
+def sorting(numbers: list[int]) -> list[int]:
+    numbers.sort()
+    return numbers
+
+
+def present(value: Any) -> Any:
+    assert value is not None
+    return value
+
+
+NOON = dt.datetime(2020, 1, 1, 12, tzinfo=dt.UTC)
 
 
 class Order(pydantic.BaseModel):
@@ -134,7 +190,25 @@ CASES = {
     "a Struct": (Structured, Structured(GOOD), Structured(BAD)),
     "a TypedDict": (Keyed, {"price": GOOD}, {"price": BAD}),
     "a NamedTuple": (Named, Named(GOOD), Named(BAD)),
-    "pydantic's dataclass": (Account, account("DE12"), account("XX12")),
+    "pydantic's dataclass": (Account, Account("DE12"), changed(Account("DE"), iban="XX12")),
+    "its configuration": (Configured, Configured(), changed(Configured(), word="long")),
+    "its other fields": (Period, Period(1, 2), changed(Period(1, 2), start=3)),
+    "a field without repr": (Login, Login("a"), changed(Login("a"), phrase="plain")),
+    "a validator in a plain dataclass": (Transfer, Transfer("DE12"), Transfer("XX12")),
+    "a default that does not fit": (Optionals, Optionals(), Optionals("A")),
+    "a literal": (Word | Literal["*"], "*", "A"),
+    "two members": (Annotated[int | str, Field(gt=0, pattern="^a$")], 1, "b"),
+    "multiple_of beside a text": (Annotated[int | str, Field(multiple_of=2)], "50%", 3),
+    "a validator of None": (Annotated[str | None, AfterValidator(present)], "a", None),
+    "a change in place": (Annotated[list[int], AfterValidator(sorting)], [1, 2], [2, 1]),
+    "a TypeError": (
+        Annotated[dt.datetime, annotated_types.Predicate(lambda at: at >= NOON)],
+        NOON,
+        NOON.replace(tzinfo=None),
+    ),
+    "a key beside Any": (dict[Word, Any], {"a": 1}, {"A": 1}),
+    "Any in a dict": (dict[str, Annotated[Any, AfterValidator(present)]], {"a": 1}, {"a": None}),
+    "a group": (Annotated[int, Positive()], 1, 0),
     "in a model": (Order, Order(line=Line(GOOD)), Order(line=Line(BAD))),
     "a whole record": (Annotated[Span, AfterValidator(ordered)], Span(1, 2), Span(2, 1)),
 }
@@ -259,6 +333,67 @@ def test_the_mail_of_an_actor_is_checked_by_its_sender_and_its_worker():
         decode_arguments(checked, mail, "message")
     assert decode_arguments(checked, earlier, "message") == (BAD,)
     assert decode_arguments(checked, timer, "timer") == (BAD,)
+
+
+@pytest.mark.parametrize(("kind", "is_checked"), [("message", False), ("call", True)])
+def test_a_worker_does_not_check_a_message_that_its_sender_has_accepted(kind, is_checked):
+    earlier = Annotated[Decimal, Field(gt=-1000)]
+    sender, worker = (ActorClass(bank_of(h)()).method("use", kind) for h in (earlier, Amount))
+
+    with pytest.raises(InvalidArgument) if is_checked else contextlib.nullcontext():
+        assert decode_arguments(worker, encode_arguments(sender, (BAD,)), kind) == (BAD,)
+
+
+@pytest.mark.slow
+@simulated
+async def test_the_timer_of_an_actor_is_not_checked(cluster):
+    class Account:
+        def __init__(self) -> None:
+            self.total = Decimal(0)
+
+        def plan(self) -> None:
+            liferaft.after(0.1, self.add, BAD)
+
+        def add(self, amount: Amount) -> Decimal:
+            self.total += amount
+            return self.total
+
+    async with liferaft.Worker([Account]):
+        account = liferaft.Actors(Account)["a"]
+        await liferaft.acall(account.plan)
+        await asyncio.sleep(1.0)
+
+        assert await liferaft.acall(account.add, GOOD) == GOOD + BAD
+
+
+def test_the_default_of_a_parameter_is_not_checked():
+    codec = ArgumentsCodec("use", ["count", "word"], [int, Word], {"word": ""})
+
+    assert codec.admit(codec.encode((1, ""))) == (1, "")
+    with pytest.raises(InvalidArgument, match="pattern"):
+        codec.admit(codec.encode((1, "A")))
+
+
+def test_a_field_as_the_default_of_a_parameter_gets_advice_that_keeps_it():
+    class Shop:
+        def take(self, count: int = Field(1, gt=0)) -> None: ...
+
+    with pytest.raises(InterfaceError, match="Move it into the annotation"):
+        Interface.of(Shop)
+
+
+def test_pydantic_gets_no_huge_decimal():
+    codec = ArgumentsCodec("use", ["value"], [Annotated[Decimal, AfterValidator(present)]])
+
+    with pytest.raises(InvalidArgument, match="exponent"):
+        codec.admit(codec.encode((Decimal("1e999999999"),)))
+
+
+def test_a_copy_of_a_nan_is_no_change():
+    hint = Annotated[list[float], AfterValidator(lambda numbers: [2 * n for n in numbers])]
+    codec = ArgumentsCodec("use", ["value"], [hint])
+
+    assert math.isnan(codec.admit(codec.encode(([math.nan],)))[0][0])
 
 
 def test_a_constraint_does_not_change_a_signature():

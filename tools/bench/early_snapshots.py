@@ -9,14 +9,14 @@ import argparse
 import asyncio
 import itertools
 import math
+import os
 import statistics
 import sys
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final
-
-import psutil
 
 from liferaft import api
 from liferaft.cluster.divergence import BYTES_PER_SECOND, COMPARE_INTERVAL
@@ -66,6 +66,12 @@ def seconds_between(records: int, snapshot_seconds: float) -> float:
     return math.ceil((PAUSE_FACTOR + 1) * snapshot_seconds / compared) * compared
 
 
+def _children_seconds(pid: int) -> float:
+    """Return the CPU time of the children that a process has waited for; see proc_pid_stat(5)."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
+
+
 async def write_during(
     orders: Any, records: int, work: Callable[[], Awaitable[object]]
 ) -> tuple[float, list[float]]:
@@ -107,11 +113,10 @@ async def measure(records: int, rounds: int) -> str:
         ]
         for first in range(0, records, BATCH):
             await orders.fill(first, min(BATCH, records - first))
-        processes = [psutil.Process(cluster.pid(node)) for node in cluster.nodes]
         durations: list[float] = []
 
         def children_seconds() -> float:
-            return statistics.mean(sum(each.cpu_times()[2:4]) for each in processes)
+            return statistics.fmean(_children_seconds(cluster.pid(node)) for node in cluster.nodes)
 
         async def take_snapshots() -> None:
             began = time.perf_counter()

@@ -7,7 +7,7 @@ A worker refuses arguments that it cannot decode without losing a part, or witho
 
 from collections import OrderedDict, deque
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 from msgspec import Raw
@@ -30,15 +30,15 @@ class _Arguments(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     `defaults` has the arguments whose value is the parameter's default, even if the caller has
     passed it explicitly. A worker whose method lacks such a parameter ignores it. An unknown name
     in `given` is an error. `forms` are those of the caller's method; see `state.untyped`. So
-    are the `types`; see `argument_types`. With `is_checked`, the worker checks the constraints of
-    the parameters, which the sender may not know. Timers and the mail of 0.2.0 lack it.
+    are the `types`; see `argument_types`. `checked_by` says which process checks the constraints of
+    the parameters. Timers and the mail of 0.2.0 are not checked.
     """
 
     given: dict[str, Raw]
     defaults: dict[str, Raw]
     forms: dict[str, Form] = {}
     types: bytes = b""
-    is_checked: bool = False
+    checked_by: Literal["sender", "worker"] | None = None
 
 
 _decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
@@ -54,7 +54,8 @@ def encode_arguments(
     The first `given` values are stored as explicit arguments, even if they equal their defaults.
     """
     codec = method.arguments
-    arguments = _Arguments({}, {}, method.sent_forms, types_of(method), is_checked=not is_timer)
+    checked_by: Any = None if is_timer else "sender" if codec.has_checks else "worker"
+    arguments = _Arguments({}, {}, method.sent_forms, types_of(method), checked_by)
     try:
         array = codec.encode(values)
     except InvalidArgument as error:
@@ -99,9 +100,9 @@ def decode_arguments(method: MethodSignature, data: bytes, kind: MailKind) -> tu
                     " the old type, and add a method for the new one"
                 )
     known = {name: each for name, each in arguments.defaults.items() if name in codec.names}
-    return codec.decode(
-        codec.in_order(encode(arguments.given | known)), is_new=arguments.is_checked
-    )
+    # A message that its sender has accepted must run, even if its date is no longer in the future.
+    is_new = arguments.checked_by == "worker" or (bool(arguments.checked_by) and kind != "message")
+    return codec.decode(codec.in_order(encode(arguments.given | known)), is_new=is_new)
 
 
 def _adapt_forms(method: MethodSignature, arguments: _Arguments) -> None:

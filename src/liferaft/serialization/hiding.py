@@ -13,10 +13,10 @@ from typing import Any, Final
 import msgspec
 import typing_extensions
 
-from liferaft.serialization.constraints import is_field_info
+from liferaft.serialization.constraints import has_decorator, is_field_info
 from liferaft.serialization.errors import Mismatch, UnsupportedType, call_user_code
 from liferaft.serialization.generics import without_aliases
-from liferaft.serialization.records.classes import is_record
+from liferaft.serialization.records.classes import is_record, layout_of
 from liferaft.serialization.records.layout import Field, Layout
 
 MASK: Final = "**********"
@@ -86,6 +86,8 @@ def has_serializer(cls: type, field: Field) -> bool:
         ]
         if decorators.model_serializers or field.name in named or "*" in named:
             return True
+    elif has_decorator(cls, "Serializer"):
+        return True
     mask = mask_of(field.hint)
     return bool(mask and mask.needs_class) or any(map(is_serializer, _settings_of(cls, field)))
 
@@ -104,6 +106,9 @@ def as_response(layout: Layout) -> Layout:
         return layout
     if not hasattr(cls, "__pydantic_serializer__"):
         raise UnsupportedType(NEEDS_MODEL).inside(f"{cls.__name__}.{min(written)}")
+    for field in layout.fields:
+        if field.name in written:
+            check_no_secret(field.hint)
 
     def read(record: Any, name: str, missing: Any) -> Any:
         if name not in written:
@@ -112,6 +117,28 @@ def as_response(layout: Layout) -> Layout:
 
     fields = [Field(f.name, Any, False) if f.name in written else f for f in layout.fields]
     return layout._replace(fields=fields, read=read, is_native=False)
+
+
+def check_no_secret(hint: Any) -> None:
+    """Raise `UnsupportedType` if pydantic, which runs all serializers, could reveal a secret."""
+    if reaches_secret(hint):
+        raise UnsupportedType(
+            "pydantic would write a record with a secret for a serializer or `exclude_if`, and"
+            " might reveal it. Return a model that has only the values to show"
+        )
+
+
+def reaches_secret(hint: Any) -> bool:
+    """Return whether a response masks any part of an annotation, also in its records."""
+    hints = [hint]
+    for each in hints:
+        if has_secret(each):
+            return True
+        each = without_aliases(each)  # noqa: PLW2901 - the alias has no further use
+        layout = None if typing.get_origin(each) in _WRAPPERS else layout_of(each)
+        inner = typing.get_args(each) if layout is None else [f.hint for f in layout.fields]
+        hints += [part for part in inner if part not in hints]
+    return False
 
 
 def is_written_whole(cls: Any) -> bool:
@@ -141,8 +168,8 @@ def requiring_hidden(layout: Layout, *, is_for_schema: bool) -> Layout:
         if missing := [name for name in hidden if name not in values]:
             raise Mismatch(
                 "responses leave out this field, and saving the record without it would erase its"
-                " value. Nothing was executed: send the real value, or call a method that changes"
-                " only the other fields",
+                " value. Nothing was executed: send the real value, or give the method a model"
+                " without this field",
                 f".{missing[0]}",
             )
         return layout.create(values)
@@ -192,7 +219,7 @@ def _secret_mask_of(hint: Any) -> Hidden | None:
     for part in _parts(without_aliases(hint)):
         cls = typing.get_origin(part) or part
         if isinstance(part, Hidden):
-            masks += [] if part.needs_class else [part]
+            masks += [] if part.needs_class or part.exclude else [part]
         elif is_secret(cls):
             masks.append(Hidden())
         else:

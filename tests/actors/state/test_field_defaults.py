@@ -171,10 +171,27 @@ def test_a_migration_must_read_the_records_with_the_old_default():
         deploy(order(line()), order(line(19)), migrating(line(21), line(21)))
 
 
-def test_after_a_migration_each_record_has_the_field():
+def test_a_migration_allows_another_default_and_a_rollback():
     earlier = order(line()), order(line(19))
 
-    deploy(*earlier, migrating(line(19), line(21)), migrating(line(19), line(23)), earlier[1])
+    deploy(*earlier, migrating(line(19), line(21)), earlier[1])
+
+
+def test_a_wider_type_can_be_rolled_back():
+    wider = make_dataclass("Line", [("cents", int), ("tax", float, 19.0)])
+
+    deploy(order(line()), order(line(19)), order(wider), order(line(19)))
+
+
+@pytest.mark.slow
+@simulated
+async def test_an_actor_from_before_the_notes_may_lack_any_field(cluster):
+    with mock.patch.object(actor_store, "has_rules_of", return_value=False):
+        await call(order(line()), "add", 500)
+    await call(order(line(19)), "first")
+
+    with pytest.raises(ConfigurationError, match="Restore the default 19"):
+        await call(order(line(21)), "first")
 
 
 def test_a_migration_that_leaves_a_field_to_its_default_must_keep_that():

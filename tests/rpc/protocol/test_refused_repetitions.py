@@ -2,6 +2,7 @@
 
 import copy
 
+import msgspec
 import pytest
 
 from liferaft import errors
@@ -77,3 +78,15 @@ def test_a_restarted_server_still_reports_what_is_no_refusal(error) -> None:
     client.bind(OTHER)
 
     assert wire.Failure is refuse(client, call, error)
+
+
+def test_an_exception_of_the_user_with_the_name_of_a_refusal_is_kept() -> None:
+    client = ManualClient()
+    client.bind(ONE)
+    call = client.call(VALUE)
+    client.protocol.lost(errors.Unreachable("gone"))
+    client.bind(OTHER)
+    frame = decode_frame(encode_failure(call.number, errors.PermissionDenied("no")))
+    client.give(msgspec.structs.replace(frame, kind="declared"))
+
+    assert [wire.Failure] == [type(each) for each in client.outcomes()]

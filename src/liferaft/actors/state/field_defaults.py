@@ -7,7 +7,7 @@ its default may change.
 To tell the two apart, the workers of a class keep *notes* in the store, which never decodes them.
 For each record, the notes have the default of each field, and whether a stored record may lack it.
 They have the encoded default itself, so that an error can show it, and so that a default which is
-a record can gain fields. The first worker finds no notes, and assumes that no field is missing.
+a record can gain fields. An actor from before the first notes may lack any field.
 
 A record is identified by its stored name, the version of the last migration that has converted
 that value, and its path (`original_defaults`). So a migration begins new notes for its result,
@@ -21,6 +21,7 @@ from msgspec import msgpack
 
 from liferaft.actors.mail import WorkerClass
 from liferaft.actors.state.migrations import Migrations
+from liferaft.actors.store.known_classes import NO_NOTES
 from liferaft.actors.store.schema_history import advice_to_convert
 from liferaft.errors import ConfigurationError
 from liferaft.serialization.messagepack import encode, make_decoder
@@ -37,15 +38,13 @@ class _Note(NamedTuple):
 class _Use(NamedTuple):
     """A stored type in an attribute, or in the `migration` to a version.
 
-    `since` is the version that has last converted the value. In the result of a migration, `inputs`
-    has the names of all fields in the function's parameters.
+    `since` is the version that has last converted the value.
     """
 
     stored_name: str
     since: int
     records: dict[str, dict[str, StoredField]]
     migration: int | None = None
-    inputs: set[str] | None = None
 
 
 _decode_notes: Final = msgpack.Decoder(dict[str, dict[str, _Note]]).decode
@@ -65,8 +64,7 @@ class FieldDefaults:
                 _Use(each, self._since(each, version - 1), fields_by_record(hint), version)
                 for each, hint in parameters.items()
             ]
-            inputs = {f.name for use in reads for r in use.records.values() for f in r.values()}
-            self._uses += [*reads, _Use(target, version, fields_by_record(result), version, inputs)]
+            self._uses += [*reads, _Use(target, version, fields_by_record(result), version)]
         for each, hint in hints.items():
             self._uses.append(
                 _Use(each, self._since(each, code.code.version), fields_by_record(hint))
@@ -76,10 +74,14 @@ class FieldDefaults:
     def updated(self, encoded: bytes) -> bytes:
         """Add this class to the notes; raises `ConfigurationError` if they forbid its defaults."""
         notes = _decode_notes(encoded) if encoded else {}
+        has_older_actors = encoded == NO_NOTES
         for use in self._uses:
             for path, fields in use.records.items():
                 place = f"{use.stored_name} {use.since} {path}"
-                notes[place] = self._notes_on(use, fields, notes.get(place))
+                # A migration runs again for each idle actor, and may leave a field to its default.
+                is_unknown = has_older_actors or use.migration == use.since
+                old = notes.get(place, {} if is_unknown else None)
+                notes[place] = self._notes_on(use, fields, old)
         return encode(notes)
 
     def _since(self, stored_name: str, version: int) -> int:
@@ -92,16 +94,12 @@ class FieldDefaults:
         # After a rollback, this class stores records without the fields of a later release.
         notes = {key: _Note(each.default, may_be_missing=True) for key, each in (old or {}).items()}
         for key, field in fields.items():
-            if old is None:
-                # A migration runs again for each idle actor, and may leave a field to its default.
-                may_be_missing = use.inputs is not None and field.name not in use.inputs
-            elif key not in old:
-                may_be_missing = True
-            else:
-                default, may_be_missing = old[key]
-                if may_be_missing and default and not _keeps(field, default):
-                    raise self._refusal(use, field, default)
-            notes[key] = _Note(field.default, may_be_missing)
+            note = _Note(b"", old is not None) if key not in notes or old is None else old[key]
+            if not (note.may_be_missing and note.default):
+                note = note._replace(default=field.default)
+            elif not _keeps(field, note.default):
+                raise self._refusal(use, field, note.default)
+            notes[key] = note
         return notes
 
     def _refusal(self, use: _Use, field: StoredField, default: bytes) -> ConfigurationError:

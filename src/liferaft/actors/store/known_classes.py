@@ -41,6 +41,10 @@ class _Limits(Struct, frozen=True):
     graphs: bytes
 
 
+NO_NOTES: Final = b"\x80"
+"""An empty map, which stands for the notes of a class that has actors from before its first."""
+
+
 class _Record(Struct):
     """The past of one class. `modules` and `limits` have the newest last."""
 
@@ -146,7 +150,9 @@ class KnownClasses(StatePart):
         """Return the notes on a class's defaults. They end with its last actor and worker."""
         stats = self._usage.classes.get(name)
         notes: dict[str, bytes] = vars(self).get("_notes", {})
-        return notes.get(name, b"") if stats and (stats.actors or stats.workers) else b""
+        if stats and stats.actors:
+            return notes.get(name, NO_NOTES)
+        return notes.get(name, b"") if stats and stats.workers else b""
 
     def swap_notes(self, old: dict[str, bytes], new: dict[str, bytes]) -> bool:
         """Replace the notes of some classes, unless another worker has changed them meanwhile."""

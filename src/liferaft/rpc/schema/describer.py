@@ -46,7 +46,7 @@ from liferaft.rpc.schema.stream_types import StreamType
 from liferaft.serialization import standard_containers
 from liferaft.serialization.advice import is_file, unsupported_text
 from liferaft.serialization.arrays import ARRAY_NAME, is_array_type
-from liferaft.serialization.constraints import CONSTRAINTS
+from liferaft.serialization.constraints import CONSTRAINTS, is_field_info
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.generics import class_name
 from liferaft.serialization.hiding import Hidden, has_secret, has_serializer, is_excluded, mask_of
@@ -153,9 +153,11 @@ class TypeDescriber:
             try:
                 default = _plain(sent.default, hint, self._public)
             except ENCODING_ERRORS as error:
+                advice = "Use None as the default, or remove the annotation"
+                if is_field_info(sent.default):
+                    advice = "Move it into the annotation, as in `Annotated[int, Field(gt=0)] = 1`"
                 raise InterfaceError(
-                    f"{where}: the default cannot be sent: {error}. Use None as the default, or"
-                    " remove the annotation"
+                    f"{where}: the default cannot be sent: {error}. {advice}"
                 ) from error
         return ParameterDescription(sent.name, kind, described, default)
 

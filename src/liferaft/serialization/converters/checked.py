@@ -4,33 +4,44 @@ It exists only in the converters for new values (`modes.NewValues`). A log, a st
 signature use other converters, so no constraint can change them.
 """
 
+import dataclasses
 import sys
+import types
 import typing
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Any
 
-from liferaft.serialization.constraints import constrained, may_change_value
+from liferaft.serialization.constraints import constrained, has_decorator
 from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.errors import Mismatch, call_user_code
 from liferaft.serialization.import_strings import guarded, imports_names
+from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.records.classes import field_names, is_record
+from liferaft.serialization.non_finite import encode_json
+from liferaft.serialization.records.classes import is_record
 
 Validate = Callable[[Any], Any]
 """Returns the value that pydantic makes of a value, or raises."""
 
 
 class CheckedConverter(Converter):
-    """Has the encoding of `inner`, and refuses a value that `validate` refuses or changes."""
+    """Has the encoding of `inner`, and refuses a value that `validate` refuses or changes.
+
+    The `allowed` values are not checked.
+    """
 
     is_native = False
 
-    def __init__(self, inner: Converter, mode: Mode, validate: Validate) -> None:
+    def __init__(
+        self, inner: Converter, mode: Mode, validate: Validate, allowed: Sequence[object] = ()
+    ) -> None:
         super().__init__(inner.hint, mode)
         self.name = inner.name
         self.erased_type = inner.erased_type
         self.children = [inner]
         self._validate = validate
+        self._allowed = allowed
 
     def pack(self, value: Any) -> Any:
         return self.children[0].pack(value)
@@ -41,21 +52,37 @@ class CheckedConverter(Converter):
         return value
 
     def _check(self, value: Any) -> None:
+        if self._allowed and any(_is_equal(each, value) for each in self._allowed):
+            return
+        # A validator may change a list or a record in place.
+        is_mutable = bool(self.children[0].children) or self.hint is Any
+        before = self._encoded(value) if is_mutable else None
         try:
             result = self._validate(value)
         except getattr(sys.modules.get("pydantic_core"), "ValidationError", ()) as error:
             # The text of the error would quote the value, which may be a secret.
             raise Mismatch(error.errors()[0]["msg"]) from error
-        # The log has the value that was sent, so the method cannot get a changed one. A NaN is
-        # unequal to itself, and the `!=` of an array is no bool.
-        if result is not value and (result != value) is True and repr(result) != repr(value):
+        # The log has the value that was sent, so the method cannot get a changed one. The bytes
+        # decide for values that are unequal to their copies, such as a NaN or an array.
+        is_kept = result is value or _is_equal(result, value)
+        is_kept = is_kept or (
+            type(result) is type(value) and self._encoded(result) == self._encoded(value)
+        )
+        if not is_kept or (is_mutable and self._encoded(value) != before):
             raise Mismatch(
                 "a validator or a constraint such as `strip_whitespace` would change the value:"
                 " send the changed value, or change it in the method instead"
             )
 
+    def _encoded(self, value: Any) -> bytes:
+        return (encode if self.is_exact else encode_json)(self.pack(value))
+
     def _wire_type(self) -> Any:
         return self.children[0].wire_type()
+
+
+def _is_equal(one: object, other: object) -> bool:
+    return (one == other) is True  # The `==` of an array is no bool.
 
 
 def validator_for(hint: Any, metadata: Sequence[object]) -> Validate:
@@ -64,51 +91,47 @@ def validator_for(hint: Any, metadata: Sequence[object]) -> Validate:
     # The items and fields have their own converters, and pydantic may not know their classes.
     is_simple = isinstance(cls, type) and not is_record(cls)
     is_simple = is_simple and (cls in (str, bytes) or not issubclass(cls, Collection))
+    return _validator(constrained(cls if is_simple else Any, metadata))
+
+
+def _validator(annotation: Any, **options: bool) -> Validate:
     try:
         import pydantic  # noqa: PLC0415 - a program may have only annotated-types
 
-        annotation = constrained(cls if is_simple else Any, metadata)
         adapter = pydantic.TypeAdapter(annotation, config={"arbitrary_types_allowed": True})
     except Exception as error:  # noqa: BLE001 - a class that has stored data must still start
-        return _refusing(f"pydantic is needed to check this value, but fails with {error!r}")
-    validate: Validate = adapter.validate_python
+        return partial(_refuse, f"pydantic is needed to check this value, but fails with {error!r}")
+    validate: Validate = partial(adapter.validator.validate_python, **options)  # type: ignore[arg-type] # they are all bools
     if imports_names(adapter.core_schema):
         return guarded(validate, adapter.core_schema)
-    if hint is Any or may_change_value(metadata):
-        return validate
-
-    def validate_if_it_fits(value: Any) -> Any:
-        try:
-            return validate(value)
-        except TypeError:
-            return value  # The limit is for another member of a union, as `gt` in `int | str`.
-
-    return validate_if_it_fits
+    return validate
 
 
-def _refusing(reason: str) -> Validate:
-    def refuse(_: Any) -> Any:
-        raise Mismatch(f"{reason}. Install pydantic 2.11 or later, or correct the annotation")
-
-    return refuse
+def _refuse(reason: str, _: Any) -> Any:
+    raise Mismatch(f"{reason}. Install pydantic 2.11 or later, or correct the annotation")
 
 
-def dataclass_validator(cls: Any) -> Validate | None:
-    """Return a function that runs the validator methods of a pydantic dataclass, if it has any."""
-    decorators = getattr(cls, "__pydantic_decorators__", None)
-    if not hasattr(cls, "__dataclass_fields__") or decorators is None:
-        return None
-    if not (decorators.field_validators or decorators.model_validators):
-        return None
+def is_checked_whole(cls: Any) -> bool:
+    """Return whether the checks of a dataclass's fields may need its settings or other fields."""
+    if not (isinstance(cls, type) and dataclasses.is_dataclass(cls)):
+        return False
+    has_metadata = any(each.metadata for each in getattr(cls, "__pydantic_fields__", {}).values())
+    has_settings = bool(getattr(cls, "__pydantic_config__", None))
+    return has_metadata or has_settings or has_decorator(cls, "Validator")
+
+
+def dataclass_validator(cls: Any) -> Validate:
+    """Return a function that lets pydantic make another instance from the fields of a dataclass."""
+    # pydantic takes a configuration only for a type around the class.
+    hint = types.GenericAlias(tuple, cls)
+    make = _validator(hint, strict=False, by_name=True, by_alias=False)
+    fields = [each for each in dataclasses.fields(cls) if each.init]
+    # pydantic does not check a default.
+    defaults = {each.name: getattr(each.default, "default", each.default) for each in fields}
 
     def validate(record: Any) -> Any:
-        # pydantic does not look into an instance, so it must make another one.
-        fields = {name: getattr(record, name) for name in field_names(cls)}
-        return cls.__pydantic_validator__.validate_python(
-            sys.modules["pydantic_core"].ArgsKwargs((), fields),
-            self_instance=object.__new__(cls),
-            by_name=True,
-            by_alias=False,
-        )
+        values = {name: getattr(record, name) for name in defaults}
+        given = {n: v for n, v in values.items() if not _is_equal(v, defaults[n])}
+        return make([sys.modules["pydantic_core"].ArgsKwargs((), given)])[0]
 
     return validate
