@@ -405,13 +405,13 @@ def test_the_leader_refuses_a_forged_job():
 
 
 @costly
-def test_only_the_sender_of_a_mail_refuses_it(value, reason, monkeypatch):
+def test_only_a_new_mail_is_refused(value, reason, monkeypatch):
     method = classes.interface_of(Book).methods["note"]
     with pytest.raises(InvalidArgument, match=reason):
         encode_arguments(method, (value,))
 
-    monkeypatch.setattr(ArgumentsCodec, "check_before_sending", lambda *_: None)
-    stored = encode_arguments(method, (value,))
+    monkeypatch.setattr(ArgumentsCodec, "check_before_sending", lambda *_, **__: None)
+    stored = encode_arguments(method, (value,), is_timer=True)  # as 0.2.0 has stored any mail
 
     assert decode_arguments(method, stored, "message") == (value,)
 

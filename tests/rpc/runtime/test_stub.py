@@ -73,9 +73,11 @@ def test_a_stub_that_outlives_its_loop_says_so_and_can_be_closed() -> None:
 async def test_another_running_loop_is_refused() -> None:
     async with await liferaft.aserve(Shop(), Shop, "127.0.0.1:0") as server:
         shop = await liferaft.aconnect(Shop, server.address)
-        for work in (shop.ping(), (await shop.cell()).ping(), anext(shop.count(60))):
+        cell, numbers = await shop.cell(), shop.count(60)
+        for work in (shop.ping(), cell.ping(), anext(numbers)):
             with pytest.raises(liferaft.ConfigurationError, match="event loop"):
                 await asyncio.to_thread(run, work)
+        await numbers.aclose()
         with pytest.raises(liferaft.UsageError, match="event loop"):
             await asyncio.to_thread(run, server.astop())
         assert 1 == await shop.ping()

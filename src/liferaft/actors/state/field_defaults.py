@@ -25,6 +25,7 @@ from liferaft.actors.store.known_classes import NO_NOTES
 from liferaft.actors.store.schema_history import advice_to_convert
 from liferaft.errors import ConfigurationError
 from liferaft.serialization.messagepack import encode, make_decoder
+from liferaft.serialization.sharing import sharing_records
 from liferaft.serialization.stored.original_defaults import StoredField, fields_by_record
 
 
@@ -53,6 +54,7 @@ _decode_notes: Final = msgpack.Decoder(dict[str, dict[str, _Note]]).decode
 class FieldDefaults:
     """The defaults in the class `name`. `hints` has the types of its attributes by stored name."""
 
+    @sharing_records()
     def __init__(
         self, name: str, code: WorkerClass, hints: dict[str, Any], migrations: Migrations
     ) -> None:

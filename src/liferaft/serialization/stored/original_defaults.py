@@ -9,7 +9,7 @@ change and need not be unique.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from types import UnionType
 from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin
@@ -17,7 +17,7 @@ from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origi
 import msgspec
 from msgspec import UNSET, Struct
 
-from liferaft.serialization.compiler import Compiler
+from liferaft.serialization.compiler import Compiler, converter_of
 from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.messagepack import encode, make_decoder
 from liferaft.serialization.modes import Mode
@@ -71,13 +71,13 @@ def defaults_by_path(hint: Any) -> dict[str, bytes]:
 
 def fields_by_record(hint: Any) -> dict[str, dict[str, StoredField]]:
     """Return the fields of each record in a type, by the record's path and their stored keys."""
-    compiler = Compiler(Mode.STATE)
+    converter = converter_of(hint, Mode.STATE)
     return {
         path: {
             key: StoredField(record, position)
             for position, key in enumerate(record.struct.__struct_encode_fields__)
         }
-        for path, record in _records(compiler.compile(hint).wire_type(), compiler)
+        for path, record in _records(converter.wire_type(), converter.reach.records)
     }
 
 
@@ -116,7 +116,7 @@ def make_default_check(hint: Any, changed: Mapping[str, bytes]) -> msgspec.msgpa
 
 
 def _places(wire_type: Any, compiler: Compiler) -> Iterator[_Place]:
-    for path, record in _records(wire_type, compiler):
+    for path, record in _records(wire_type, compiler.records.values()):
         for index, slot in enumerate(record.struct.__struct_fields__):
             yield _Place(f"{path}.{_key_of(record.struct, index)}", slot, record, index)
 
@@ -125,8 +125,10 @@ def _key_of(struct: Any, index: int) -> object:
     return index if struct.__struct_config__.array_like else struct.__struct_encode_fields__[index]
 
 
-def _records(wire_type: Any, compiler: Compiler) -> Iterator[tuple[str, RecordConverter]]:
-    records = {each.struct: each for each in compiler.records.values()}
+def _records(
+    wire_type: Any, known: Iterable[RecordConverter]
+) -> Iterator[tuple[str, RecordConverter]]:
+    records = {each.struct: each for each in known}
     visits = Counter[type]()
     found = [("", wire_type)]
     for path, hint in found:
