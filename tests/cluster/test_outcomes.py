@@ -17,6 +17,7 @@ from msgspec.structs import replace
 import liferaft
 from liferaft.cluster.members.commit_note import NOTE_INTERVAL, Note, read_note
 from liferaft.cluster.members.force_new import recover_alone
+from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.outcomes import OutcomeNote, Outcomes
 from liferaft.cluster.upgrades.state_transfer import ASK_INTERVAL, DECIDE_AFTER
 from liferaft.errors import InvariantViolated, LiferaftError
@@ -223,12 +224,30 @@ def halted_beside_a_node_that_was_away() -> Iterator[SimulatedCluster]:
 
 def test_a_node_that_was_away_does_not_spread_its_unchecked_results():
     with halted_beside_a_node_that_was_away() as cluster:
+        assert not any("keep n3" in each.action for each in cluster_status(cluster).problems)
+        cluster.run(cluster.world.shut_down("n3"))
+        library.prefix.return_value = "old-"
+        restart(cluster, compare_interval=1.0)
+        assert halted(cluster) == ["n1", "n2"]
+
         for node in cluster.nodes:
             cluster.run(cluster.world.shut_down(node))
-        library.prefix.return_value = "old-"
         restart(cluster, compare_interval=1.0)
 
         assert [list(cluster.replica(node).texts) for node in cluster.nodes] == 3 * [["old-a"]]
+
+
+@pytest.mark.parametrize("answers", [True, False])
+def test_two_nodes_copy_the_one_that_says_it_has_kept_running(answers, monkeypatch):
+    if not answers:
+        monkeypatch.setattr(ClusterNode, "_has_checked", Mock(side_effect=OSError))
+    with running(size=3) as cluster:
+        cluster.run(stub_of(cluster, Outbox).add("a"))
+        crash(cluster, "n1", "n2")
+        library.prefix.return_value = "new-"
+        restart(cluster)
+
+        assert halted(cluster) == ([] if answers else ["n1", "n2"])
 
 
 @pytest.mark.parametrize("accepting", ["n1", "n3"])
@@ -241,17 +260,21 @@ def test_the_operator_accepts_the_results_of_a_node_that_was_away(accepting):
         assert keys(cluster) == ["new-a"]
 
 
-@pytest.mark.parametrize("has_snapshot", [False, True])
-def test_a_node_whose_own_start_was_right_is_copied(has_snapshot):
+def test_an_accepting_node_copies_a_state_that_exists_instead_of_keeping_its_own():
+    with halted_beside_a_node_that_was_away() as cluster:
+        cluster.run(cluster.world.shut_down("n1"))
+        library.prefix.return_value = "third-"
+        restart(cluster, accepting="n1")
+
+        assert list(cluster.replica("n1").texts) == ["new-a"]
+
+
+def test_after_a_crash_of_all_nodes_one_copies_the_state_of_the_majority():
     with running(size=3) as cluster:
         cluster.run(stub_of(cluster, Outbox).add("a"))
-        cluster.sleep(1.0)
-        if has_snapshot:
-            cluster.run(cluster.world.nodes["n3"].driver.take_snapshot)
         crash(cluster)
-        library.prefix.side_effect = lambda: (
-            "old-" if current_machine() is cluster.world.machines["n3"] else "new-"
-        )
+        wrong = cluster.world.machines["n3"]
+        library.prefix.side_effect = lambda: "new-" if current_machine() is wrong else "old-"
         restart(cluster)
 
         assert [list(cluster.replica(node).texts) for node in cluster.nodes] == 3 * [["old-a"]]

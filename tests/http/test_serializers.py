@@ -91,6 +91,26 @@ class Session(BaseModel):
     login: Login | None = Field(None, exclude_if=lambda login: login is None)
 
 
+class Envelope(BaseModel):
+    data: dict[str, Any]
+
+    @field_serializer("data", mode="wrap")
+    def _write(self, data, write):
+        return write(data)
+
+
+class Computing(BaseModel):
+    name: str
+
+    @pydantic.computed_field
+    def login(self) -> Login:
+        return Login(password=SecretStr("PRIVATE"))
+
+    @pydantic.model_serializer(mode="wrap")
+    def _write(self, write):
+        return write(self)
+
+
 class Team(BaseModel):
     members: list[Login]
 
@@ -198,13 +218,25 @@ async def test_a_serializer_reveals_no_secret(has_class):
         assert (await web.post("/Shop/get")).json() == {"password": "**********"}
 
 
-@pytest.mark.parametrize("hint", [Session, Team])
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        (Session(login=Login(password=SecretStr("PRIVATE"))), {"login": {"password": MASK}}),
+        (Computing(name="Ann"), {"name": "Ann"}),
+    ],
+)
+async def test_a_condition_or_a_computed_field_reveals_no_secret(value, expected):
+    async with web_of(returning(type(value), value)(), has_class=True) as web:
+        assert (await web.post("/Shop/get")).json() == expected
+
+
+@pytest.mark.parametrize("hint", [Envelope, Team])
 async def test_pydantic_writes_no_record_with_a_secret(hint):
     async with web_of(returning(hint, None)(), has_class=True) as web:
         answer = await web.post("/Shop/get")
 
     assert answer.status_code == 404
-    assert "a record with a secret" in answer.json()["detail"]
+    assert "may contain a secret" in answer.json()["detail"]
 
 
 async def test_the_mask_of_a_secret_is_refused_beside_a_serializer():

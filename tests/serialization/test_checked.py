@@ -10,7 +10,7 @@ import uuid
 from collections import deque
 from collections.abc import Iterator
 from decimal import Decimal
-from typing import Annotated, Any, Literal, NamedTuple, TypedDict
+from typing import Annotated, Any, ClassVar, Literal, NamedTuple, TypedDict
 
 import annotated_types
 import attrs
@@ -117,6 +117,18 @@ class Login:
     _hide = pydantic.field_validator("phrase")(lambda text: "*" * len(text))
 
 
+@pydantic.dataclasses.dataclass(config={"strict": True})
+class Numbered:
+    price: Amount
+    id: uuid.UUID = dataclasses.field(init=False, default_factory=uuid.uuid4)
+
+
+@dataclasses.dataclass
+class Configurable:
+    __pydantic_config__: ClassVar = {"extra": "forbid"}
+    line: Structured
+
+
 @dataclasses.dataclass
 class Transfer:
     iban: str
@@ -194,6 +206,8 @@ CASES = {
     "its configuration": (Configured, Configured(), changed(Configured(), word="long")),
     "its other fields": (Period, Period(1, 2), changed(Period(1, 2), start=3)),
     "a field without repr": (Login, Login("a"), changed(Login("a"), phrase="plain")),
+    "a field without init": (Numbered, Numbered(GOOD), changed(Numbered(GOOD), price=BAD)),
+    "unused settings": (Configurable, *(Configurable(Structured(each)) for each in (GOOD, BAD))),
     "a validator in a plain dataclass": (Transfer, Transfer("DE12"), Transfer("XX12")),
     "a default that does not fit": (Optionals, Optionals(), Optionals("A")),
     "a literal": (Word | Literal["*"], "*", "A"),
@@ -380,6 +394,13 @@ def test_a_field_as_the_default_of_a_parameter_gets_advice_that_keeps_it():
 
     with pytest.raises(InterfaceError, match="Move it into the annotation"):
         Interface.of(Shop)
+
+
+def test_the_error_names_the_field_of_a_dataclass_that_is_checked_whole():
+    codec = ArgumentsCodec("use", ["value"], [Transfer])
+
+    with pytest.raises(InvalidArgument, match="at `iban`"):
+        codec.admit(codec.encode((Transfer("XX12"),)))
 
 
 def test_pydantic_gets_no_huge_decimal():

@@ -13,6 +13,7 @@ from liferaft.cluster.blobs.keeper import BlobKeeper
 from liferaft.cluster.divergence import MISSED_ROUNDS, Comparison
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.lost_writes import LostWrites
+from liferaft.cluster.outcomes import Outcomes
 from liferaft.cluster.status.events import EventLog
 from liferaft.cluster.status.problems import ProblemKind, failed_snapshot
 from liferaft.cluster.status.report import NodeStatus, Problem
@@ -34,6 +35,7 @@ class Diagnosis:
         comparison: Comparison,
         dry_run: MigrationDryRun,
         lost_writes: LostWrites,
+        outcomes: Outcomes,
         own_states: OwnStates,
         upgrades: UpgradeCoordinator,
     ) -> None:
@@ -43,6 +45,7 @@ class Diagnosis:
         self._comparison = comparison
         self._dry_run = dry_run
         self._lost_writes = lost_writes
+        self._outcomes = outcomes
         self._own_states = own_states
         self._upgrades = upgrades
 
@@ -60,10 +63,11 @@ class Diagnosis:
                 reason=str(halt.error),
                 advice=halt.error.advice,
                 needs_old_code=halt.error.needs_old_code,
+                is_replay=self._outcomes.differs,
             )
         elif reason := self._upgrades.problem():
             yield ProblemKind.STOPPED_APPLYING.of(
-                own, reason=reason, advice="", needs_old_code=False
+                own, reason=reason, advice="", needs_old_code=False, is_replay=False
             )
         if (error := self._blobs.writer.error) is not None and is_full(error):
             yield ProblemKind.DISK_FULL.of(own, data=status.data)

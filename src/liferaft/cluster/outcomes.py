@@ -8,7 +8,6 @@ It is a sum over the entries, so that the part before a snapshot can be subtract
 stored some time after it was begun, and the note must refer to the previous one until then.
 """
 
-import math
 from typing import Final
 from zlib import crc32
 
@@ -48,9 +47,6 @@ class Outcomes:
         """The last entry that has had an outcome."""
         self.program: object = None
         """Describes all software that may encode an equal result differently when it changes."""
-        self.first_term: float = math.inf
-        """The first term in which this process has known a leader."""
-        self._checked_index = 0
         self._total = 0
         self._totals = {0: 0}  # by the index of a snapshot
 
@@ -59,19 +55,11 @@ class Outcomes:
         """Whether the state includes replayed commands that have not been found to be right."""
         return self.expected is not None and self.last.index > 0
 
-    def has_checked(self, entry: EntryId) -> bool:
-        """Return whether an applied entry is known to have had its original outcomes here.
-
-        A node that was away runs old entries for the first time, and cannot tell.
-        """
-        return entry.index <= self._checked_index or entry.term >= self.first_term
-
     def begin(self, index: int, expected: OutcomeNote | None = None) -> None:
         """Start from the snapshot at `index`, which the state machine has loaded."""
         self.of_entry.clear()
         self.expected = expected if expected is not None and expected.index > index else None
         self.differs = False
-        self._checked_index = index
         self._totals = {index: self._total}
 
     def mark(self, index: int, stored_index: int) -> None:
@@ -91,8 +79,6 @@ class Outcomes:
             found = self._note(base, EntryId(entry.term, entry.index))
             is_comparable = (found.index, found.key) == (expected.index, expected.key)
             self.differs = is_comparable and found.checksum != expected.checksum
-            if found == expected:
-                self._checked_index = entry.index
             if not self.differs:
                 self.expected = None
 

@@ -8,6 +8,7 @@ import sys
 import types
 import typing
 from collections import abc
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import msgspec
@@ -79,6 +80,15 @@ def is_serializer(metadata: Any) -> bool:
 
 def has_serializer(cls: type, field: Field) -> bool:
     """Return whether the user's code decides what pydantic's JSON has for a field."""
+    return bool(_conditions(cls, field)) or _is_written(cls, field)
+
+
+def _conditions(cls: type, field: Field) -> list[Callable[[Any], bool]]:
+    return [*filter(None, (getattr(each, "exclude_if", None) for each in _settings_of(cls, field)))]
+
+
+def _is_written(cls: type, field: Field) -> bool:
+    """Return whether a serializer makes the value of a field."""
     decorators = getattr(cls, "__pydantic_decorators__", None)
     if decorators is not None:
         named = [
@@ -89,7 +99,8 @@ def has_serializer(cls: type, field: Field) -> bool:
     elif has_decorator(cls, "Serializer"):
         return True
     mask = mask_of(field.hint)
-    return bool(mask and mask.needs_class) or any(map(is_serializer, _settings_of(cls, field)))
+    metadata = [each for info in _settings_of(cls, field) for each in getattr(info, "metadata", ())]
+    return bool(mask and mask.needs_class) or any(map(is_serializer, metadata))
 
 
 def as_response(layout: Layout) -> Layout:
@@ -101,44 +112,51 @@ def as_response(layout: Layout) -> Layout:
     cls = layout.cls
     layout = layout.without(frozenset(f.name for f in layout.fields if is_excluded(cls, f)))
     # A serializer often reveals a secret on purpose, but for a database and not for a web page.
-    written = {f.name for f in layout.fields if has_serializer(cls, f) and not has_secret(f.hint)}
-    if not written:
+    shown = [f for f in layout.fields if not has_secret(f.hint)]
+    written = {f.name: f.hint for f in shown if _is_written(cls, f)}
+    conditions = {f.name: tests for f in shown if (tests := _conditions(cls, f))}
+    if not (written or conditions):
         return layout
     if not hasattr(cls, "__pydantic_serializer__"):
-        raise UnsupportedType(NEEDS_MODEL).inside(f"{cls.__name__}.{min(written)}")
-    for field in layout.fields:
-        if field.name in written:
-            check_no_secret(field.hint)
+        raise UnsupportedType(NEEDS_MODEL).inside(f"{cls.__name__}.{min(written | conditions)}")
+    check_no_secret(*written.values())
 
     def read(record: Any, name: str, missing: Any) -> Any:
-        if name not in written:
-            return layout.read(record, name, missing)
-        return call_user_code(serialized, record, {name}).get(name, missing)
+        if name in written:
+            return call_user_code(serialized, record, {name}).get(name, missing)
+        value = layout.read(record, name, missing)
+        return missing if any(call_user_code(t, value) for t in conditions.get(name, ())) else value
 
-    fields = [Field(f.name, Any, False) if f.name in written else f for f in layout.fields]
+    fields = [Field(f.name, f.hint, False) if f.name in conditions else f for f in layout.fields]
+    fields = [Field(f.name, Any, False) if f.name in written else f for f in fields]
     return layout._replace(fields=fields, read=read, is_native=False)
 
 
-def check_no_secret(hint: Any) -> None:
+def check_no_secret(*hints: Any) -> None:
     """Raise `UnsupportedType` if pydantic, which runs all serializers, could reveal a secret."""
-    if reaches_secret(hint):
-        raise UnsupportedType(
-            "pydantic would write a record with a secret for a serializer or `exclude_if`, and"
-            " might reveal it. Return a model that has only the values to show"
-        )
+    for each in _reached(hints):
+        # A collection without type arguments holds any value.
+        is_open = each in (Any, dict, list, tuple) or isinstance(each, typing.TypeVar)
+        if is_open or has_secret(each):
+            raise UnsupportedType(
+                "a serializer gets a value that may contain a secret, also under `Any`, and might"
+                " reveal it. Return a model that has only the values to show"
+            )
 
 
 def reaches_secret(hint: Any) -> bool:
     """Return whether a response masks any part of an annotation, also in its records."""
-    hints = [hint]
-    for each in hints:
-        if has_secret(each):
-            return True
-        each = without_aliases(each)  # noqa: PLW2901 - the alias has no further use
+    return any(map(has_secret, _reached([hint])))
+
+
+def _reached(hints: Iterable[Any]) -> list[Any]:
+    """Return these annotations, and those of all their items and fields."""
+    found = list(hints)
+    for each in map(without_aliases, found):
         layout = None if typing.get_origin(each) in _WRAPPERS else layout_of(each)
         inner = typing.get_args(each) if layout is None else [f.hint for f in layout.fields]
-        hints += [part for part in inner if part not in hints]
-    return False
+        found += [part for part in inner if part not in found]
+    return found
 
 
 def is_written_whole(cls: Any) -> bool:
@@ -152,7 +170,8 @@ def is_written_whole(cls: Any) -> bool:
 def serialized(record: Any, names: set[str] | None = None) -> Any:
     """Return pydantic's JSON of a model, or of some of its fields, as plain values."""
     write = record.__pydantic_serializer__.to_python
-    return write(record, mode="json", by_alias=False, include=names)
+    # `round_trip` leaves out the computed fields, as all other responses do.
+    return write(record, mode="json", by_alias=False, include=names, round_trip=True)
 
 
 def requiring_hidden(layout: Layout, *, is_for_schema: bool) -> Layout:
@@ -181,7 +200,7 @@ def requiring_hidden(layout: Layout, *, is_for_schema: bool) -> Layout:
 
 def _is_lost(cls: type, field: Field) -> bool:
     """Return whether a response may leave out a field that does not have its default."""
-    tests = filter(None, (getattr(each, "exclude_if", None) for each in _settings_of(cls, field)))
+    tests = _conditions(cls, field)
     # The usual condition, such as `lambda value: value is None`, only leaves out the default.
     default = field.factory() if field.factory in (list, dict, set) else field.default
     try:

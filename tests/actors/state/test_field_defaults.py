@@ -177,6 +177,22 @@ def test_a_migration_allows_another_default_and_a_rollback():
     deploy(*earlier, migrating(line(19), line(21)), earlier[1])
 
 
+@pytest.mark.slow
+@simulated
+async def test_the_first_record_of_a_class_with_actors_may_get_another_default(cluster):
+    def release(**attributes):
+        def start(self):
+            vars(self).update({name: [] for name in attributes}, count=0)
+
+        def touch(self) -> None:
+            self.count += 1
+
+        return type("Order", (), {"__annotations__": attributes, "__init__": start, "touch": touch})
+
+    for each in release(), release(lines=list[line(19)]), release(lines=list[line(21)]):
+        await call(each, "touch")
+
+
 def test_a_wider_type_can_be_rolled_back():
     wider = make_dataclass("Line", [("cents", int), ("tax", float, 19.0)])
 

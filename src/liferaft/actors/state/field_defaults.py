@@ -71,12 +71,12 @@ class FieldDefaults:
             self._uses.append(
                 _Use(each, self._since(each, code.code.version), fields_by_record(hint))
             )
-        self.has_records: Final = any(use.records for use in self._uses)
 
     def updated(self, encoded: bytes) -> bytes:
         """Add this class to the notes; raises `ConfigurationError` if they forbid its defaults."""
         notes = _decode_notes(encoded) if encoded else {}
         has_older_actors = encoded == NO_NOTES
+        notes[""] = {}  # The notes of a class without records must differ from `NO_NOTES`.
         for use in self._uses:
             for path, fields in use.records.items():
                 place = f"{use.stored_name} {use.since} {path}"

@@ -61,7 +61,9 @@ class CheckedConverter(Converter):
             result = self._validate(value)
         except getattr(sys.modules.get("pydantic_core"), "ValidationError", ()) as error:
             # The text of the error would quote the value, which may be a secret.
-            raise Mismatch(error.errors()[0]["msg"]) from error
+            first = error.errors()[0]
+            field = "".join(f".{name}" for name in first["loc"][1:2])  # of a whole dataclass
+            raise Mismatch(first["msg"], field) from error
         # The log has the value that was sent, so the method cannot get a changed one. The bytes
         # decide for values that are unequal to their copies, such as a NaN or an array.
         is_kept = result is value or _is_equal(result, value)
@@ -117,7 +119,8 @@ def is_checked_whole(cls: Any) -> bool:
         return False
     has_metadata = any(each.metadata for each in getattr(cls, "__pydantic_fields__", {}).values())
     has_settings = bool(getattr(cls, "__pydantic_config__", None))
-    return has_metadata or has_settings or has_decorator(cls, "Validator")
+    is_built = hasattr(cls, "__pydantic_validator__")
+    return (is_built and (has_metadata or has_settings)) or has_decorator(cls, "Validator")
 
 
 def dataclass_validator(cls: Any) -> Validate:
@@ -132,6 +135,10 @@ def dataclass_validator(cls: Any) -> Validate:
     def validate(record: Any) -> Any:
         values = {name: getattr(record, name) for name in defaults}
         given = {n: v for n, v in values.items() if not _is_equal(v, defaults[n])}
-        return make([sys.modules["pydantic_core"].ArgsKwargs((), given)])[0]
+        (made,) = make([sys.modules["pydantic_core"].ArgsKwargs((), given)])
+        for each in dataclasses.fields(cls):
+            if not each.init and hasattr(record, each.name):
+                object.__setattr__(made, each.name, getattr(record, each.name))
+        return made
 
     return validate
