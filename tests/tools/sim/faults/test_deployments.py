@@ -46,8 +46,8 @@ def test_a_run_with_the_change_keeps_all_results(kind: str) -> None:
 @pytest.mark.parametrize(
     ("kind", "owner", "method", "result", "violated"),
     [
-        ("new version", VersionGate, "difference", "", "same code|equal replicas"),
-        ("edited class", VersionGate, "difference", "", "same code|equal replicas"),
+        ("new version", VersionGate, "difference", "", "same code|same replay|equal replicas"),
+        ("edited class", VersionGate, "difference", "", "same code|same replay|equal replicas"),
         ("new environment", VersionGate, "difference", "", "same environment"),
         ("failing migration", MigrationDryRun, "has_passed", True, "progress"),
         ("a replica differs", ReplicatedMachine, "_apply_verdict", None, "progress"),
