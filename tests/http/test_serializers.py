@@ -230,13 +230,30 @@ async def test_a_condition_or_a_computed_field_reveals_no_secret(value, expected
         assert (await web.post("/Shop/get")).json() == expected
 
 
-@pytest.mark.parametrize("hint", [Envelope, Team])
-async def test_pydantic_writes_no_record_with_a_secret(hint):
-    async with web_of(returning(hint, None)(), has_class=True) as web:
+@pytest.mark.parametrize(
+    ("item", "status"), [(Card(number=NUMBER), 200), (Login(password=SecretStr("PRIVATE")), 500)]
+)
+async def test_no_serializer_gets_a_secret_under_any(item, status, caplog):
+    class Shop:
+        def get(self) -> Envelope:
+            return Envelope(data={"items": [item]})
+
+        def put(self, item: Card | Login) -> None: ...
+
+    async with web_of(Shop(), has_class=True) as web:
+        answer = await web.post("/Shop/get")
+
+    assert answer.status_code == status
+    assert "PRIVATE" not in answer.text
+    assert ("might reveal it" in caplog.text) == (status == 500)
+
+
+async def test_pydantic_writes_no_record_with_a_secret():
+    async with web_of(returning(Team, None)(), has_class=True) as web:
         answer = await web.post("/Shop/get")
 
     assert answer.status_code == 404
-    assert "may contain a secret" in answer.json()["detail"]
+    assert "a record with a secret" in answer.json()["detail"]
 
 
 async def test_the_mask_of_a_secret_is_refused_beside_a_serializer():

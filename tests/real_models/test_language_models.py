@@ -121,9 +121,14 @@ def job(cls: Any, values: list[Any]) -> None:
     assert exactly(values) == exactly([codec.decode(codec.encode(each), 1) for each in values])
 
 
-@pytest.mark.parametrize("way", [served, actor, job, gateway])
+@pytest.mark.parametrize("way", [served, actor, job])
 def test_the_messages_of_pydantic_ai_come_back_equal(way: Any) -> None:
     way(Messages, [MESSAGES])
+
+
+def test_the_gateway_takes_the_messages_but_cannot_run_their_serializers() -> None:
+    with pytest.raises(AssertionError, match=r"Desk\.every is left out"):
+        gateway(Messages, [MESSAGES])
 
 
 def test_a_replicated_class_stores_the_messages_in_a_model_as_the_error_advises() -> None:

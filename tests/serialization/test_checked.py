@@ -211,6 +211,8 @@ CASES = {
     "a validator in a plain dataclass": (Transfer, Transfer("DE12"), Transfer("XX12")),
     "a default that does not fit": (Optionals, Optionals(), Optionals("A")),
     "a literal": (Word | Literal["*"], "*", "A"),
+    "the first twin": (Word | Annotated[str, Field(pattern="^[0-9]+$")], "a", "A"),
+    "the second twin": (Word | Annotated[str, Field(pattern="^[0-9]+$")], "1", "A"),
     "two members": (Annotated[int | str, Field(gt=0, pattern="^a$")], 1, "b"),
     "multiple_of beside a text": (Annotated[int | str, Field(multiple_of=2)], "50%", 3),
     "a validator of None": (Annotated[str | None, AfterValidator(present)], "a", None),

@@ -7,8 +7,8 @@ a description has none of pydantic's types, so its annotations carry a `Hidden` 
 import sys
 import types
 import typing
-from collections import abc
-from collections.abc import Callable, Iterable
+from collections import abc, deque
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -17,7 +17,7 @@ import typing_extensions
 from liferaft.serialization.constraints import has_decorator, is_field_info
 from liferaft.serialization.errors import Mismatch, UnsupportedType, call_user_code
 from liferaft.serialization.generics import without_aliases
-from liferaft.serialization.records.classes import is_record, layout_of
+from liferaft.serialization.records.classes import attributes_of, is_record, layout_of
 from liferaft.serialization.records.layout import Field, Layout
 
 MASK: Final = "**********"
@@ -29,6 +29,12 @@ NEEDS_MODEL: Final = (
     " model that has only the values to show"
 )
 
+_MAY_REVEAL: Final = (
+    "a serializer would get a record with a secret, and might reveal it. Return a model that has"
+    " only the values to show"
+)
+
+_PLAIN: Final = frozenset({str, int, float})
 _WRAPPERS: Final = (
     *(typing.Annotated, typing.Union, types.UnionType),
     *(Final, typing.Required, typing.NotRequired, typing_extensions.ReadOnly),
@@ -134,29 +140,28 @@ def as_response(layout: Layout) -> Layout:
 
 def check_no_secret(*hints: Any) -> None:
     """Raise `UnsupportedType` if pydantic, which runs all serializers, could reveal a secret."""
-    for each in _reached(hints):
-        # A collection without type arguments holds any value.
-        is_open = each in (Any, dict, list, tuple) or isinstance(each, typing.TypeVar)
-        if is_open or has_secret(each):
-            raise UnsupportedType(
-                "a serializer gets a value that may contain a secret, also under `Any`, and might"
-                " reveal it. Return a model that has only the values to show"
-            )
+    if any(map(reaches_secret, hints)):
+        raise UnsupportedType(_MAY_REVEAL)
 
 
 def reaches_secret(hint: Any) -> bool:
     """Return whether a response masks any part of an annotation, also in its records."""
-    return any(map(has_secret, _reached([hint])))
-
-
-def _reached(hints: Iterable[Any]) -> list[Any]:
-    """Return these annotations, and those of all their items and fields."""
-    found = list(hints)
+    found = [hint]
     for each in map(without_aliases, found):
         layout = None if typing.get_origin(each) in _WRAPPERS else layout_of(each)
         inner = typing.get_args(each) if layout is None else [f.hint for f in layout.fields]
         found += [part for part in inner if part not in found]
-    return found
+    return any(map(has_secret, found))
+
+
+def _holds_secret(value: Any) -> bool:
+    """Return whether a value has a secret at any depth. Under `Any`, no annotation shows that."""
+    cls = type(value)
+    if isinstance(value, abc.Mapping):
+        return _holds_secret([*value.items()])
+    if isinstance(value, list | tuple | abc.Set | deque):
+        return any(_holds_secret(each) for each in value if type(each) not in _PLAIN)
+    return _holds_secret(attributes_of(value)) if is_record(cls) else is_secret(cls)
 
 
 def is_written_whole(cls: Any) -> bool:
@@ -169,6 +174,8 @@ def is_written_whole(cls: Any) -> bool:
 
 def serialized(record: Any, names: set[str] | None = None) -> Any:
     """Return pydantic's JSON of a model, or of some of its fields, as plain values."""
+    if _holds_secret(record if names is None else [getattr(record, name) for name in names]):
+        raise Mismatch(_MAY_REVEAL)
     write = record.__pydantic_serializer__.to_python
     # `round_trip` leaves out the computed fields, as all other responses do.
     return write(record, mode="json", by_alias=False, include=names, round_trip=True)

@@ -19,7 +19,7 @@ from liferaft.serialization.import_strings import guarded, imports_names
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.non_finite import encode_json
-from liferaft.serialization.records.classes import is_record
+from liferaft.serialization.records.classes import attributes_of, is_record
 
 Validate = Callable[[Any], Any]
 """Returns the value that pydantic makes of a value, or raises."""
@@ -64,17 +64,22 @@ class CheckedConverter(Converter):
             first = error.errors()[0]
             field = "".join(f".{name}" for name in first["loc"][1:2])  # of a whole dataclass
             raise Mismatch(first["msg"], field) from error
-        # The log has the value that was sent, so the method cannot get a changed one. The bytes
-        # decide for values that are unequal to their copies, such as a NaN or an array.
-        is_kept = result is value or _is_equal(result, value)
-        is_kept = is_kept or (
-            type(result) is type(value) and self._encoded(result) == self._encoded(value)
-        )
-        if not is_kept or (is_mutable and self._encoded(value) != before):
+        # The log has the value that was sent, so the method cannot get a changed one.
+        if not self._is_kept(value, result) or (is_mutable and self._encoded(value) != before):
             raise Mismatch(
                 "a validator or a constraint such as `strip_whitespace` would change the value:"
                 " send the changed value, or change it in the method instead"
             )
+
+    def _is_kept(self, value: Any, result: Any) -> bool:
+        if result is value or _is_equal(result, value):
+            return True
+        if type(result) is type(value):
+            # A NaN or an array is not equal to its copy.
+            return self._encoded(result) == self._encoded(value)
+        # pydantic-ai's validators give the same fields a subclass.
+        is_narrowed = is_record(type(value)) and isinstance(result, type(value))
+        return is_narrowed and attributes_of(result) == attributes_of(value)
 
     def _encoded(self, value: Any) -> bytes:
         return (encode if self.is_exact else encode_json)(self.pack(value))
@@ -135,7 +140,9 @@ def dataclass_validator(cls: Any) -> Validate:
     def validate(record: Any) -> Any:
         values = {name: getattr(record, name) for name in defaults}
         given = {n: v for n, v in values.items() if not _is_equal(v, defaults[n])}
-        (made,) = make([sys.modules["pydantic_core"].ArgsKwargs((), given)])
+        # A validator with mode="before" expects the input that pydantic usually gives it.
+        is_built = hasattr(cls, "__pydantic_validator__")
+        (made,) = make([sys.modules["pydantic_core"].ArgsKwargs((), given) if is_built else given])
         for each in dataclasses.fields(cls):
             if not each.init and hasattr(record, each.name):
                 object.__setattr__(made, each.name, getattr(record, each.name))
