@@ -29,5 +29,9 @@ SUMMARY_LEVEL: Final = EXACT_VALUES_LEVEL
 DEFAULTS_LEVEL: Final = 5
 """From these rules on, `ActorStore` keeps the notes of `actors.state.field_defaults`."""
 
-LEVEL: Final = DEFAULTS_LEVEL
+EVERYDAY_LEVEL: Final = 6
+"""From these rules on, a command may pass a `timedelta` as a duration, and the reply to a command
+names the subclass of a declared exception."""
+
+LEVEL: Final = EVERYDAY_LEVEL
 """The level of this program. Raise it if older programs would misunderstand a new feature."""
