@@ -36,5 +36,6 @@ def _unsupported_feature(method: MethodSignature) -> str | None:
     if method.is_oneway:
         return "is one-way: remove @liferaft.oneway"
     if method.has_references:
-        return "has a callback or a reference: pass values, and follow changes with liferaft.watch"
+        text = "has a callback or a reference: pass values, and follow changes with liferaft.watch"
+        return text + method.sealing_advice()
     return None

@@ -19,6 +19,7 @@ from liferaft.serialization.errors import Mismatch, UnsupportedType, call_user_c
 from liferaft.serialization.generics import without_aliases
 from liferaft.serialization.records.classes import attributes_of, is_record, layout_of
 from liferaft.serialization.records.layout import Field, Layout
+from liferaft.serialization.sealed import members_of_sealed
 
 MASK: Final = "**********"
 """What a response shows in place of a secret."""
@@ -150,7 +151,7 @@ def reaches_secret(hint: Any) -> bool:
     for each in map(without_aliases, found):
         layout = None if typing.get_origin(each) in _WRAPPERS else layout_of(each)
         inner = typing.get_args(each) if layout is None else [f.hint for f in layout.fields]
-        found += [part for part in inner if part not in found]
+        found += [part for part in (*inner, *members_of_sealed(each)) if part not in found]
     return any(map(has_secret, found))
 
 

@@ -47,6 +47,7 @@ from liferaft.errors import InterfaceError
 from liferaft.replicated.interface import replicated_interface
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.serialization.hooks import classes_in
+from liferaft.serialization.sealed import members_of_sealed
 from liferaft.serialization.values import unsendable_fields
 
 FINGERPRINT_BYTES: Final = 8
@@ -220,8 +221,9 @@ class Walk:
             assigned = [each for each in body if isinstance(each, ast.Assign | ast.AnnAssign)]
             for key in vars(found).keys() & set[str]().union(*map(_names_in, assigned)):
                 self._note_variable(name, key, vars(found)[key], assigned)
-            for base in found.__mro__[1:]:
-                self._find(base)
+            # A stored value can have a subclass that no code names.
+            for relative in (*found.__mro__[1:], *members_of_sealed(found)):
+                self._find(relative)
         scope = Scope(found.__module__, found)
         for node in nodes:
             for each in ast.walk(node):

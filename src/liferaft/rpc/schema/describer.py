@@ -44,7 +44,7 @@ from liferaft.rpc.schema.reference_types import Marker, ReferenceTarget, replace
 from liferaft.rpc.schema.signatures import class_text, type_text
 from liferaft.rpc.schema.stream_types import StreamType
 from liferaft.serialization import standard_containers
-from liferaft.serialization.advice import is_file, unsupported_text
+from liferaft.serialization.advice import is_file, needs_model, unsupported_text
 from liferaft.serialization.arrays import ARRAY_NAME, is_array_type
 from liferaft.serialization.constraints import CONSTRAINTS, is_field_info
 from liferaft.serialization.errors import UnsupportedType
@@ -133,7 +133,7 @@ class TypeDescriber:
         except (UnsupportedType, TypeError, ValueError, NameError, RecursionError) as error:
             is_object = isinstance(hint, type) and not is_record_or_enum(hint) and has_methods(hint)
             lacks_results = is_object and ReferenceTarget.of(hint) is None and not is_file(hint)
-            advice = _NO_REFERENCE if lacks_results else ""
+            advice = _NO_REFERENCE if lacks_results and not needs_model(hint) else ""
             # With a replaced class, the error depends on which modules were imported before.
             if dt.datetime.__module__ != "datetime":
                 advice = _REPLACED_DATETIME

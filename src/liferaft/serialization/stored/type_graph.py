@@ -98,6 +98,8 @@ def annotation_of(converter: Converter) -> str:
     children = list(map(annotation_of, _arguments_of(converter)))
     match converter:
         case UnionConverter():
+            # The name of a sealed class alone would not show what has changed.
+            children += {each.__name__ for each in converter.sealed_bases}.difference(children)
             return " | ".join(sorted(children, key=lambda each: (each == "None", each)))
         case TaggedConverter():
             return children[0]
