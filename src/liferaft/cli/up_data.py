@@ -56,6 +56,10 @@ class UpData:
         """Return the note. It is empty if there is none, or if the nodes' data was deleted."""
         return self._read_note() if self._node_directories() else Contents()
 
+    def has_data(self) -> bool:
+        """Return whether any node has a directory here."""
+        return bool(self._node_directories())
+
     def nodes(self) -> dict[str, str]:
         """Return the addresses of the nodes of the last run, even if their data was deleted."""
         addresses = self._read_note().addresses

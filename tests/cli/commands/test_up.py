@@ -238,6 +238,29 @@ def test_up_names_the_way_out_after_a_committed_migration_has_failed(tmp_path: P
         assert 0 == up.run("call", "add").returncode
 
 
+def test_up_refuses_a_default_that_cannot_be_stored_only_on_a_new_folder(tmp_path: Path) -> None:
+    up = Up(tmp_path)
+    file = tmp_path / "shop.py"
+    source = "import dataclasses, typing\n@dataclasses.dataclass\nclass Item:\n"
+    source += "    tags: typing.Sequence[str]{}\nclass Shop:\n    item: Item | None = None\n"
+    source += "    def clear(self) -> None: ...\n"
+    command = (*LIFERAFT, "up", "shop:Shop")
+
+    def first_line(default: str, *options: str) -> str:
+        file.write_text(source.format(default))
+        with running(*command, *options, stderr=subprocess.STDOUT, env=up.env, cwd=tmp_path) as run:
+            line = output_of(run).readline()
+            if "ready" in line:
+                run.terminate()
+            run.wait(DEADLINE)
+        return line
+
+    assert "Item.tags cannot be stored with its default" in first_line(" = ()")
+    assert "The cluster is ready" in first_line("")
+    assert "Item.tags cannot be stored with its default" in first_line(" = ()", "--reset")
+    assert "The cluster is ready" in first_line(" = ()")
+
+
 def test_up_accepts_changed_code_only_without_reload(tmp_path: Path) -> None:
     refused = Up(tmp_path).run("up", "--reload", "--accept-changed-code")
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
-from liferaft.actors.worker.worker import Worker
+from liferaft.actors.worker.worker import Worker, check_new_classes
 from liferaft.recipes.errors import TimeLimitExceeded
 from liferaft.testing.sim.client import SimulatedClient, kill_machine
 from liferaft.testing.sim.environment.loop import running_loop
@@ -30,6 +30,7 @@ class SimulatedWorker:
         self._worker = Worker(
             classes, cluster=client, concurrency=concurrency, time_limit=time_limit
         )
+        check_new_classes(self._worker)
         self._task = asyncio.create_task(self._worker.arun(), context=client.machine.context)
         self._task.add_done_callback(self._ended, context=client.machine.context)
 

@@ -37,7 +37,7 @@ from liferaft.errors import (
     SessionExpired,
 )
 from liferaft.node.loader import find_named, load_objects
-from liferaft.replicated.hosted_object import host_objects
+from liferaft.replicated.hosted_object import check_new_objects, host_objects
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.context.reads import WATCH_MARK
 from liferaft.rpc.runtime.stub import borrowing_stub
@@ -264,7 +264,7 @@ def user_workload(target: str, workload: str, invariants: Sequence[str]) -> Work
     found = find_named(target)
     if not isinstance(found, type):
         raise ConfigurationError(f"{target} is not a class")
-    host_objects(load_objects([target]))
+    check_new_objects(host_objects(load_objects([target])).values())
     if not workload:
         raise ConfigurationError(f"{target} needs a workload: use --workload module:name")
     step = find_named(workload)
