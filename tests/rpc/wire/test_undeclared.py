@@ -326,7 +326,7 @@ def test_a_built_in_class_passes_on_its_args_and_nothing_else() -> None:
 
 @pytest.mark.parametrize("args", ["text", ("x" * 20_000,)], ids=["text", "large"])
 def test_forged_args_of_a_built_in_class_are_dropped(args: object) -> None:
-    attributes = {"args": CODEC._encoded(args)}
+    attributes = {"args": CODEC.classes.encoded(args)}
 
     assert ("no\x1b",) == forged("", built_in="KeyError", attributes=attributes).args
 
