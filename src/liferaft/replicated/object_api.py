@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, TypeVarTuple
 import msgspec
 
 from liferaft.errors import UsageError
-from liferaft.levels import EXACT_VALUES_LEVEL, LEVEL, STRICT_LEVEL
+from liferaft.levels import LEVEL, STRICT_LEVEL
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.wakeups import Wakeups, named_keys
 from liferaft.rpc.context import replica
@@ -244,7 +244,7 @@ def has_rules_of(level: int) -> bool:
     return context is None or context.rules >= level
 
 
-corrections.conditions.append(lambda: has_rules_of(EXACT_VALUES_LEVEL))
+corrections.conditions.append(has_rules_of)
 
 
 def shows_tracebacks() -> bool:

@@ -1,4 +1,4 @@
-"""The corrections to the encoding of 0.1.0, which must not change the result of a replay.
+"""The corrections to the encoding of a release, which must not change the result of a replay.
 
 A command encodes its result and the arguments of its timers on each node, and again in each replay.
 So a correction applies there only from an entry of the log on; see `liferaft.levels`. Bytes that
@@ -12,25 +12,36 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
+from liferaft.levels import EVERYDAY_LEVEL, EXACT_VALUES_LEVEL
+
 
 class Correction(enum.Enum):
-    """A rule by which a value arrives unchanged, although 0.1.0 changed it."""
+    """A rule by which a value arrives unchanged, although an earlier release changed it."""
 
     EXACT_MEMBER = enum.auto()
     """A union prefers a member that turns no `int` into a `float`."""
     EQUAL_ARRAYS = enum.auto()
     """The sender refuses a record whose hook would change an array."""
+    EXCEPTION_SUBCLASS = enum.auto()
+    """A declared exception names the subclass that was raised."""
 
 
-conditions: Final[list[Callable[[], bool]]] = []
-"""Each must hold for a correction to apply. `replicated.object_api` adds that of the log."""
+_LEVELS: Final = {
+    Correction.EXACT_MEMBER: EXACT_VALUES_LEVEL,
+    Correction.EQUAL_ARRAYS: EXACT_VALUES_LEVEL,
+    Correction.EXCEPTION_SUBCLASS: EVERYDAY_LEVEL,
+}
+
+conditions: Final[list[Callable[[int], bool]]] = []
+"""Each must hold for the level of a correction. `replicated.object_api` adds that of the log."""
 
 _suspended: Final = ContextVar[tuple[Correction, ...]]("liferaft_suspended", default=())
 
 
 def applies(correction: Correction) -> bool:
     """Return whether a correction applies to the value that is being encoded."""
-    return correction not in _suspended.get() and all(holds() for holds in conditions)
+    level = _LEVELS[correction]
+    return correction not in _suspended.get() and all(holds(level) for holds in conditions)
 
 
 @contextmanager
