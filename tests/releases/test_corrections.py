@@ -31,3 +31,16 @@ def test_a_replay_keeps_the_arguments_of_its_timers(old, result, notes, tmp_path
         assert notes == before == stub.read()
         assert wait_until(lambda: "[1]" == repr(stub.add()))
         assert ["refused", "[1.0]"] == stub.read()[-2:]
+
+
+def test_only_a_new_client_of_a_new_node_gets_the_subclass_of_an_exception(old, tmp_path):
+    (address,) = free_addresses(1)
+    options = "--id=n1", f"--peers=n1={address}", f"--data={tmp_path}", "--object=stock:Stock"
+
+    with old.node(*options) as node:
+        assert "ShopError large\n" == PRESENT.run("stock.py", address)
+        kill(node)
+
+    with PRESENT.node(*options):
+        assert wait_until(lambda: "OutOfStock Size.LARGE\n" == PRESENT.run("stock.py", address))
+        assert "ShopError large\n" == old.run("stock.py", address)

@@ -36,7 +36,7 @@ PLANTED = {
     ),
     "text": Planted(_trusting("object"), "exception UnicodeDecodeError", "SIGSEGV", range(11, 12)),
     "copy": Planted(
-        Edit("exceptions:_recreate", "has_fitting_args(error)", "True"),
+        Edit("exceptions:_recreate_as", "has_fitting_args(error)", "True"),
         "exception UnicodeDecodeError",
         "'copy'",
         range(11, 12),

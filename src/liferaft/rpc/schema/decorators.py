@@ -63,9 +63,11 @@ def raises(*exceptions: type[BaseException]) -> Callable[[DecoratedT], Decorated
     The client raises these exceptions as instances of the declared classes, with their attributes,
     `args`, text, cause and notes; `__init__` is not called. `remote_traceback` has the server's
     traceback. If the server authenticates its clients, only the roles `admin` and `peer` get the
-    cause and the traceback. If the method raises a subclass of a declared exception, the client
-    gets the nearest declared or built-in base class. Python's built-in exceptions keep their exact
-    class.
+    cause and the traceback. Python's built-in exceptions keep their exact class.
+
+    A subclass of a declared exception keeps its class if the client has loaded it, and it is in the
+    top-level package of the interface or of the declared class, or the interface's module imports
+    it. Otherwise the client gets its nearest base class. Nothing is imported.
 
     Any other exception of the method arrives as a `RemoteError`, which is usually also an instance
     of its own class, or else of its nearest built-in class. The server logs it.

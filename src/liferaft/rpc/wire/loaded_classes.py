@@ -46,7 +46,7 @@ class LoadedClasses:
     ) -> None:
         self._module = module
         self._known = known
-        self.given = {cls.__qualname__: cls for cls in given if can_keep(cls)}
+        self.given = {cls.__qualname__: cls for cls in given}
 
     @functools.cached_property
     def values(self) -> ValueCodec:
@@ -69,25 +69,43 @@ class LoadedClasses:
                 # The client may know the interface's module by another name, such as `__main__`.
                 yield f":{cls.__qualname__}"
 
-    def find(self, name: str) -> type | None:
-        """Return the class for one of `names_of`, if it is loaded and the interface allows it."""
+    def subclass_names(self, raised: type, declared: type) -> list[str]:
+        """Return the names of the classes from `raised` up to a declared base, without that base.
+
+        A class of the interface's module gets only its short name. The reply to a command must be
+        equal on all nodes, and one of them may run that module as `__main__`.
+        """
+        names = [[*self.names_of([cls])][-1] for cls in raised.__mro__ if can_keep(cls, declared)]
+        return names[:NAMES_MAX]
+
+    def find_subclasses(self, names: list[str], declared: type) -> list[type]:
+        """Return the classes for `subclass_names` that this process has, the nearest first."""
+        found = []
+        for name in names[:NAMES_MAX]:
+            # A client with an interface of its own may import only the base from the server's.
+            beside = declared.__module__ + name if name.startswith(":") else name
+            found.append(self.find(name, declared) or self.find(beside, declared))
+        return [cls for cls in dict.fromkeys(found) if cls is not None]
+
+    def find(self, name: str, base: type = Exception) -> type | None:
+        """Return the subclass of `base` for one of `names_of`, if it is loaded and allowed."""
         module, _, path = name.partition(":")
         given = self.given.get(path)
         # The name alone is not enough, because many libraries have an `Error`.
-        if given and module in ("", _import_name(given.__module__)):
+        if given and can_keep(given, base) and module in ("", _import_name(given.__module__)):
             return given
         is_home = module in ("", _import_name(self._module))
         found: Any = sys.modules.get(self._module if is_home else module)
         for part in path.split(".", NAMES_MAX):
             # `getattr` could run a module's `__getattr__`, which often imports something.
             found = getattr_static(found, part, None)
-        if not issubclass(type(found), type) or not can_keep(found):
+        if not issubclass(type(found), type) or not can_keep(found, base):
             return None
-        return found if self.is_own(found) or self._is_imported(found) else None
+        return found if self.is_own(found, base) or self._is_imported(found) else None
 
-    def is_own(self, cls: type) -> bool:
-        """Return whether a class belongs to the interface's top-level package."""
-        return _package_of(cls.__module__) == _package_of(self._module)
+    def is_own(self, cls: type, base: type = Exception) -> bool:
+        """Return whether a class belongs to the top-level package of the interface or of `base`."""
+        return _package_of(cls.__module__) in map(_package_of, (self._module, base.__module__))
 
     def is_library(self, cls: type) -> bool:
         """Return whether a class is in a single file that was installed without the interface."""
@@ -113,10 +131,17 @@ def is_excluded(cls: type) -> bool:
     return issubclass(cls, MISLEADING | LiferaftError | SyntaxError)
 
 
-def can_keep(cls: type) -> bool:
-    """Return whether a peer may choose this class by its name."""
-    is_shipped = str(cls.__module__).partition(".")[0] in ("builtins", "liferaft")
-    return issubclass(cls, Exception) and not is_shipped and not is_excluded(cls)
+def can_keep(cls: type, base: type = Exception) -> bool:
+    """Return whether a peer may choose this class by its name, in place of `base`.
+
+    It must not add an excluded base, such as `TimeoutError` or `Refused`, to those of `base`.
+    """
+    added = (each for each in cls.__mro__ if each not in base.__mro__ and _is_shipped(each))
+    return base in cls.__mro__[1:] and not _is_shipped(cls) and not any(map(is_excluded, added))
+
+
+def _is_shipped(cls: type) -> bool:
+    return str(cls.__module__).partition(".")[0] in ("builtins", "liferaft")
 
 
 def is_public(name: str) -> bool:
