@@ -12,6 +12,7 @@ import pytest
 
 import liferaft
 from liferaft import LimitReached, acall, asend
+from liferaft.actors.status import ActorCode
 from liferaft.actors.store import ActorStore
 from liferaft.actors.worker import turn
 from liferaft.testing import SimulatedCluster
@@ -205,6 +206,23 @@ async def test_an_attribute_that_cannot_be_stored_is_named(cluster: SimulatedClu
         await do(lambda probe: setattr(probe, "lock", threading.Lock()))
     with pytest.raises(liferaft.InvalidState, match=r"Probe.notes"):
         await do(lambda probe: probe.notes.append(1))
+
+
+@simulated
+async def test_a_global_variable_is_advised_only_for_an_object_that_cannot_be_state(
+    cluster: SimulatedCluster,
+) -> None:
+    async def is_advised(name: str, value: object) -> bool:
+        with pytest.raises(liferaft.InvalidState, match=f"Probe.{name}") as raised:
+            await do(lambda probe: setattr(probe, name, value))
+        return "global variable" in str(raised.value)
+
+    cluster.worker([Probe])
+    for name in "notes", "new":
+        assert not await is_advised(name, ("a",))
+        assert not await is_advised(name, 2**70)
+        assert not await is_advised(name, [ActorCode(1, "")])
+        assert await is_advised(name, [threading.Lock()])
 
     assert ["works"] == await acall(probes["a"].note, "works")
 
