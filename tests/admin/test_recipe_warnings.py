@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 import liferaft
-from liferaft.actors.mail import Done, Failed, MailEffects, Raised, Slots, WorkerClass
+from liferaft.actors.mail import Done, Failed, MailEffects, Raised, Slots, Unfit, WorkerClass
 from liferaft.actors.status import ActorCode
 from liferaft.admin.recipe_warnings import (
     actor_warnings,
@@ -258,6 +258,42 @@ def test_a_failed_message_is_a_warning_until_an_attempt_succeeds() -> None:
 
     worker.commit(report(worker.turn()))
     assert [] == warnings(bench)
+
+
+def fail_message(worker: Hand, key: str, method: str) -> None:
+    worker.bench.submit(mail(key, "message", method))
+    worker.commit(report(worker.turn(), Unfit, error="a secret"))
+
+
+def test_the_first_message_for_a_missing_method_is_a_warning_that_names_it() -> None:
+    bench = Bench()
+    fail_message(Hand(bench), "private-key", "expire")
+    (warning,) = actor_warnings(bench.store.status())
+
+    assert {"class": "A", "count": 1, "methods": ["expire"]} == warning.facts
+    assert "actors of A are failing: 1 mail is being retried ('expire')" == warning.text
+    assert "secret" not in repr(warning)
+    assert "private-key" not in repr(warning)
+
+
+def test_the_name_of_a_failing_method_cannot_forge_a_line() -> None:
+    bench = Bench()
+    fail_message(Hand(bench), "a", "\x1b[2J\nhealthy" + 100 * "x")
+    (warning,) = actor_warnings(bench.store.status())
+
+    assert warning.text.isprintable()
+    assert len(warning.text) < 140
+
+
+def test_only_the_retried_methods_of_the_class_are_named() -> None:
+    bench = Bench()
+    fail_message(Hand(bench), "a", "expire")
+    status = bench.store.status()
+    (own,) = status.failing
+    others = replace(own, method="dead", next_wall=None), replace(own, method="b", class_name="B")
+    (warning,) = actor_warnings(replace(status, failing=[own, *others]))
+
+    assert ["expire"] == warning.facts["methods"]
 
 
 def test_a_mail_is_a_warning_from_its_second_crash_until_its_actor_is_deleted() -> None:

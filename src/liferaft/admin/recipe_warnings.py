@@ -267,14 +267,22 @@ def _dead_letters(stats: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]
         )
 
 
-def _failing_actors(stats: ActorClassStatus, _: ActorsStatus) -> Iterator[Problem]:
+def _failing_actors(stats: ActorClassStatus, status: ActorsStatus) -> Iterator[Problem]:
     if count := stats.retrying:
         mails = "mail is" if count == 1 else "mails are"
+        # The store keeps only the text of an error, so a missing method counts like any other.
+        own = (each for each in status.failing if each.class_name == stats.name)
+        methods = sorted({each.method for each in own if each.next_wall is not None})
+        # A client can choose the name of a message's method.
+        named = f" ({', '.join(f'{each!r:.80}' for each in methods)})" if methods else ""
         yield Problem(
             "actors_failing",
-            facts={"class": stats.name, "count": count},
-            text=f"actors of {stats.name} are failing: {count:,} {mails} being retried",
-            action="read the errors, and correct their cause",
+            facts={"class": stats.name, "count": count, "methods": methods},
+            text=f"actors of {stats.name} are failing: {count:,} {mails} being retried{named}",
+            action=(
+                "read the errors, and correct their cause. If a deployment has renamed or removed"
+                " the method, put it back until its messages and timers have run"
+            ),
             command=_command("status", stats.name),
             section="actors-are-failing",
         )
