@@ -199,6 +199,8 @@ class _ExceptionBatch:
     def __init__(self, name: str, declared: Sequence[ExceptionCodec]) -> None:
         self.name = f"exception {name}"
         self._declared = declared
+        for codec in declared:
+            codec.loaded = UNDECLARED.classes
 
     def decode(self, data: bytes) -> Sequence[BaseException]:
         try:
@@ -284,6 +286,7 @@ class BuiltInBatch(_ExceptionBatch):
             details["groups"] = Map(["1", [failure("ValueError", {})]])
             args = [*args[:1], None]
         alone = failure(name, details, args, text)
+        originals = map_of((key, [0, value]) for key, value in attributes.items())
 
         def undeclared(*classes: str, left_out: Sequence[str] = ()) -> Node:
             sent = map_of({"args": named("tuple", args), **attributes}.items())
@@ -296,6 +299,8 @@ class BuiltInBatch(_ExceptionBatch):
             *(holding(key, alone) for key in ("__context__", "0", "inner")),
             alone,
             failure(f"Own{name}", details, args, text),
+            failure(name, {**details, "subclasses": [f":Own{name}"]}, args, text),
+            failure(name, {**details, "originals": originals}, args, text),
             group_of(alone),
             holding("__cause__", group_of(alone)),
             undeclared(),
