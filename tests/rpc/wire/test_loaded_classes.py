@@ -317,10 +317,11 @@ def test_a_described_interface_keeps_the_subclass_of_a_given_class(types: list[t
     assert OutOfStock is type(received(frame_of(OutOfStock(1)), interface))
 
 
-def test_a_given_class_must_derive_from_the_declared_one() -> None:
+@pytest.mark.parametrize("cls", [Unrelated, Late])
+def test_the_rules_for_a_subclass_also_hold_for_a_given_class(cls: type) -> None:
     description = describe("Shop", Interface.of(Shop))
-    interface = liferaft.interface_class(description, types=[ShopError, Unrelated])
-    details = msgspec.Raw(encode({"subclasses": [":Unrelated"]}))
+    interface = liferaft.interface_class(description, types=[ShopError, cls])
+    details = msgspec.Raw(encode({"subclasses": [f":{cls.__name__}"]}))
     failure = msgspec.structs.replace(frame_of(ShopError()), details=details)
 
     assert ShopError is type(received(failure, interface))
