@@ -1,7 +1,5 @@
 """A duration of a server or a network that is not a number is refused with its name."""
 
-from datetime import timedelta
-
 import pytest
 
 import liferaft
@@ -22,13 +20,13 @@ class Idle:
         (Gateway, "timeout"),
     ],
 )
-def test_a_timedelta_is_refused(cls, name):
+def test_a_text_is_refused(cls, name):
     with pytest.raises(liferaft.ConfigurationError, match=f"{name} is .*number"):
-        cls(**{name: timedelta(seconds=5)})
+        cls(**{name: "5"})
 
 
-def test_a_server_refuses_a_timedelta_before_it_stops():
+def test_a_server_refuses_a_text_before_it_stops():
     with liferaft.serve(Idle(), "127.0.0.1:0") as server:
         with pytest.raises(liferaft.ConfigurationError, match="drain is"):
-            server.stop(drain=timedelta(seconds=5))
+            server.stop(drain="5")
         assert liferaft.describe(server.address)

@@ -26,6 +26,7 @@ from liferaft.errors import (
 from liferaft.rpc.context.deadline import checked_seconds, deadline
 from liferaft.rpc.runtime.bridge import BackgroundLoop
 from liferaft.rpc.transport.address import parse_addresses
+from liferaft.system.durations import Duration
 
 NODE_TIMEOUT: Final = 3.0
 """The default number of seconds to wait for one node. The first answer needs seven round trips."""
@@ -100,12 +101,12 @@ class AsyncMonitor:
         while self._connections:
             await self._connections.popitem()[1].close()
 
-    async def status(self, timeout: float = NODE_TIMEOUT) -> ClusterStatus:  # noqa: ASYNC109 - per node
+    async def status(self, timeout: Duration = NODE_TIMEOUT) -> ClusterStatus:  # noqa: ASYNC109 - per node
         """Ask all nodes at the same time, each for up to `timeout` seconds.
 
         The result has only the events that no earlier result had. Raises as `liferaft.status` does.
         """
-        checked_seconds("timeout", timeout)
+        timeout = checked_seconds("timeout", timeout)
         answers: dict[str, NodeStatus | LiferaftError] = {}
         reports: dict[str, NodeStatus] = {}
         # A second round asks the members that the first one has named.

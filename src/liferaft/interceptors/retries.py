@@ -18,13 +18,14 @@ from liferaft.errors import (
 from liferaft.rpc.client.retry_policy import PERMANENT, RetryPolicy
 from liferaft.rpc.context.deadline import checked_seconds
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
+from liferaft.system.durations import Duration
 
 
 def retry(
     attempts: int = 3,
     *,
-    backoff: float = 0.05,
-    backoff_max: float = 2.0,
+    backoff: Duration = 0.05,
+    backoff_max: Duration = 2.0,
     random: Random | None = None,
 ) -> Interceptor:
     """Return an interceptor for clients that makes up to `attempts` attempts.
@@ -42,8 +43,8 @@ def retry(
     """
     if attempts < 1:
         raise ConfigurationError(f"attempts is {attempts}: it must be at least 1")
-    checked_seconds("backoff", backoff)
-    checked_seconds("backoff_max", backoff_max)
+    backoff = checked_seconds("backoff", backoff)
+    backoff_max = checked_seconds("backoff_max", backoff_max)
     policy = RetryPolicy(backoff=backoff, backoff_max=backoff_max, random=random or Random())
 
     async def intercept(invocation: Invocation, proceed: Proceed) -> Any:

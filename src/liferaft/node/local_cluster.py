@@ -39,6 +39,7 @@ from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import checked_seconds, deadline
 from liferaft.rpc.transport.leaky import Leak
 from liferaft.storage.wal.log import SEGMENT_BYTES
+from liferaft.system.durations import Duration, seconds_of
 from liferaft.system.hash_seed import seed_variables
 from liferaft.system.operating_system import HAS_UNIX_SOCKETS
 from liferaft.system.user_paths import user_path
@@ -312,13 +313,14 @@ class LocalCluster:
         except (ConnectionError, TimeoutError, OutcomeUnknown, Refused):
             return None  # the node is down, has just restarted, or is stopping
 
-    async def wait_leader(self, timeout: float = 30.0) -> NodeStatus:  # noqa: ASYNC109 - its error
+    async def wait_leader(self, timeout: Duration = 30.0) -> NodeStatus:  # noqa: ASYNC109 - its error
         """Wait until a majority follows a leader, and return the leader's status.
 
         Raises `NoLeader` after `timeout` seconds.
         """
+        timeout = checked_seconds("timeout", timeout)
         try:
-            async with asyncio.timeout(checked_seconds("timeout", timeout)):
+            async with asyncio.timeout(timeout):
                 leader = None
                 while leader is None:
                     await asyncio.sleep(POLL_INTERVAL)
@@ -334,12 +336,12 @@ class LocalCluster:
         found = await asyncio.gather(*(self.status(node) for node in self.nodes))
         return [status for status in found if status is not None]
 
-    async def stop(self, timeout: float = TERMINATE_TIMEOUT) -> None:  # noqa: ASYNC109 - then killed
+    async def stop(self, timeout: Duration = TERMINATE_TIMEOUT) -> None:  # noqa: ASYNC109 - then killed
         """Stop all processes, and remove the temporary directory unless `keep` was called.
 
         It is safe to call this method more than once.
         """
-        checked_seconds("timeout", timeout)
+        timeout = checked_seconds("timeout", timeout)
         for admin in (*self._admins.values(), *self._left):
             await api.aclose(admin)
         self._admins.clear()
@@ -415,7 +417,10 @@ class LocalCluster:
         command += ["--data", str(self.data(node)), f"--segment-bytes={self._segment_bytes}"]
         if self._has_faults:
             command += ["--control", self._control(node), f"--seed={self._seed}"]
-            command += [f"--loss={self._leak.loss}", f"--delay-max={self._leak.delay_max}"]
+            command += [
+                f"--loss={self._leak.loss}",
+                f"--delay-max={seconds_of(self._leak.delay_max)}",
+            ]
             command += [f"--duplicate={self._leak.duplicate}"]
         command += ["--join"] if node in self._joining else []
         for spec in self._objects:

@@ -25,6 +25,7 @@ from numbers import Real
 from typing import Final
 
 from liferaft.errors import BadInput, LiferaftError, LimitReached
+from liferaft.system.durations import Duration, seconds_of
 
 NAME_CHARACTERS_MAX: Final = 256
 
@@ -106,11 +107,13 @@ def check_seconds(subject: str, seconds: float, least: float = 0) -> None:
     check_range(subject, seconds, least, SECONDS_MAX)
 
 
-def check_duration(subject: str, seconds: float, least: float = 0) -> None:
-    """Like `check_seconds`, for a helper's argument, whose type no stub has checked yet."""
+def check_duration(subject: str, duration: Duration, least: float = 0) -> float:
+    """Check a helper's argument, whose type no stub has checked yet, and return its seconds."""
+    seconds = seconds_of(duration)
     if not isinstance(seconds, float | Real):
         raise BadInput(f"{subject} is {seconds!r}: give a number of seconds. Nothing was changed")
     check_seconds(subject, seconds, least)
+    return seconds
 
 
 def check_range(subject: str, number: float, least: float, most: float) -> None:

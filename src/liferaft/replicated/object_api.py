@@ -25,12 +25,13 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, TypeVarTuple
 import msgspec
 
 from liferaft.errors import UsageError
-from liferaft.levels import LEVEL, STRICT_LEVEL
+from liferaft.levels import EVERYDAY_LEVEL, LEVEL, STRICT_LEVEL
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.wakeups import Wakeups, named_keys
 from liferaft.rpc.context import replica
 from liferaft.rpc.schema.decorators import QUERY
 from liferaft.serialization import corrections
+from liferaft.system.durations import Duration, conditions, seconds_of
 
 if TYPE_CHECKING:
     from liferaft.cluster.blobs.memory import BlobMemory
@@ -245,6 +246,7 @@ def has_rules_of(level: int) -> bool:
 
 
 corrections.conditions.append(has_rules_of)
+conditions.append(lambda: has_rules_of(EVERYDAY_LEVEL))
 
 
 def shows_tracebacks() -> bool:
@@ -260,11 +262,13 @@ def shown_traceback(traceback: str) -> str:
     return traceback
 
 
-def after(seconds: float, method: Callable[[*ArgumentsT], object], *arguments: *ArgumentsT) -> None:
+def after(
+    seconds: Duration, method: Callable[[*ArgumentsT], object], *arguments: *ArgumentsT
+) -> None:
     """Call `method(*arguments)` once, on every node, when `seconds` of log time have passed.
 
     Log time is the cluster's own clock, which `liferaft.monotonic` reads. It does not advance while
-    the cluster has no leader.
+    the cluster has no leader. `seconds` is a number or a `timedelta`.
 
     `method` is an annotated method of the replicated object, such as `self._expire`, and may be
     private. The method and the arguments identify the timer: another call with the same method and
@@ -278,10 +282,10 @@ def after(seconds: float, method: Callable[[*ArgumentsT], object], *arguments: *
     command or timer.
     """
     if running.context is None and (actor := actor_context.get()):
-        actor.arm(seconds, method, arguments)
+        actor.arm(seconds_of(seconds), method, arguments)
         return
     context = _timer_context("after")
-    context.timers.arm(context.log_time.now, seconds, method, arguments)
+    context.timers.arm(context.log_time.now, seconds_of(seconds), method, arguments)
 
 
 def cancel_timer(method: Callable[[*ArgumentsT], object], *arguments: *ArgumentsT) -> bool:

@@ -1,7 +1,6 @@
 """A duration that is not a number gets an error that names it, in the helpers and elsewhere."""
 
 import inspect
-from datetime import timedelta
 
 import pytest
 
@@ -14,7 +13,7 @@ from liferaft.testing import ManualClock
 from liferaft.testing.simulated import SimulatedCluster
 
 # A false value must not pass for "no timeout".
-WRONG = [timedelta(minutes=1), timedelta(0), "60"]
+WRONG = ["60", ""]
 
 
 class Idle:

@@ -8,6 +8,7 @@ from liferaft.errors import OutcomeUnknown
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.transport.leaky import Leak
+from liferaft.system.durations import seconds_of
 from tools.chaos.faults.context import Fault, FaultContext, Lane
 
 CONTROL_TIMEOUT: Final = 2.0
@@ -132,7 +133,7 @@ async def _leak(context: FaultContext) -> bool:
         context,
         leak,
         f"connections lose {leak.loss:.0%} of the frames, repeat {leak.duplicate:.0%} "
-        f"and hold them for up to {leak.delay_max:g} s",
+        f"and hold them for up to {seconds_of(leak.delay_max):g} s",
     )
 
 

@@ -24,6 +24,7 @@ from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.access import read_token
 from liferaft.rpc.transport.address import parse_address
+from liferaft.system.durations import Duration
 from liferaft.system.operating_system import refuse_on_windows
 
 InterfaceT = TypeVar("InterfaceT")
@@ -234,7 +235,7 @@ class Node:
         interface: TypeForm[InterfaceT],
         *,
         name: str = "",
-        timeout: float | None = 10.0,
+        timeout: Duration | None = 10.0,
         reads: Reads = "linearizable",
         interceptors: Sequence[Interceptor] = (),
         token: str | None = None,
@@ -258,7 +259,7 @@ class Node:
         interface: TypeForm[InterfaceT],
         *,
         name: str = "",
-        timeout: float | None = 10.0,  # noqa: ASYNC109 - it applies to each call of the stub
+        timeout: Duration | None = 10.0,  # noqa: ASYNC109 - it applies to each call of the stub
         reads: Reads = "linearizable",
         interceptors: Sequence[Interceptor] = (),
         token: str | None = None,
@@ -273,7 +274,7 @@ class Node:
         self,
         interface: TypeForm[InterfaceT],
         name: str,
-        timeout: float | None,
+        timeout: Duration | None,
         reads: Reads,
         interceptors: Sequence[Interceptor],
         token: str | None,
@@ -301,7 +302,7 @@ class Node:
         )
         return creator, ",".join(addresses)
 
-    def wait_leader(self, timeout: float | None = None) -> str:
+    def wait_leader(self, timeout: Duration | None = None) -> str:
         """Wait until this node knows a leader, and return the leader's name.
 
         Raises `NoLeader` after `timeout` seconds, the exception in `self.failure` if the node has
@@ -311,7 +312,7 @@ class Node:
         process = self._reporting()
         return process.wait(lambda: process.leader, timeout) or self._raise_no_leader(process)
 
-    async def await_leader(self, timeout: float | None = None) -> str:  # noqa: ASYNC109 - raises NoLeader
+    async def await_leader(self, timeout: Duration | None = None) -> str:  # noqa: ASYNC109 - raises NoLeader
         """Wait for a leader without blocking the event loop; see `wait_leader`."""
         timeout = checked_seconds("timeout", timeout)
         process = self._reporting()

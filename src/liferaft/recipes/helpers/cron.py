@@ -30,6 +30,7 @@ from liferaft.recipes.helpers.blocking import blocking
 from liferaft.recipes.helpers.worker import AsyncWorker, BlockingWorker, Pool
 from liferaft.recipes.schedule import ANSWER_WAIT, LATE_MAX, Claimed, Definition, Run, Schedule
 from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.system.durations import Duration
 
 if TYPE_CHECKING:
     from cronsim import CronSim
@@ -153,7 +154,7 @@ class AsyncCron(AsyncWorker[Schedule]):
         return [datetime.fromtimestamp(each, self._zone) for each in times]
 
     async def run(
-        self, function: Callable[[Firing], Awaitable[object]], *, time_limit: float | None = None
+        self, function: Callable[[Firing], Awaitable[object]], *, time_limit: Duration | None = None
     ) -> None:
         """Await `function(firing)` for each run time that this worker claims.
 
@@ -469,7 +470,9 @@ class Cron(BlockingWorker[AsyncCron]):
         """
         return self._helper.next_runs(count)
 
-    def run(self, function: Callable[[Firing], object], *, time_limit: float | None = None) -> None:
+    def run(
+        self, function: Callable[[Firing], object], *, time_limit: Duration | None = None
+    ) -> None:
         """Call `function(firing)` for each claimed run, until `stop`, SIGTERM or Ctrl-C.
 
         After `time_limit` seconds the run has failed. If the function has not ended a second later,

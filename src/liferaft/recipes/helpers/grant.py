@@ -25,6 +25,7 @@ from typing import Final, Literal
 
 from liferaft.recipes.errors import Lost
 from liferaft.rpc.context.deadline import checked_seconds
+from liferaft.system.durations import Duration
 
 State = Literal["connected", "suspended", "lost"]
 
@@ -163,7 +164,7 @@ class Grant:
         if self.is_lost:
             raise self._error(f"{self._subject} was lost: stop the work that depends on it")
 
-    def wait_lost(self, timeout: float | None = None) -> bool:
+    def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Block this thread until the grant is lost. Use it in place of `time.sleep`.
 
         Args:

@@ -48,6 +48,7 @@ from liferaft.recipes.queue import (
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.protocol.handshake import KnownCluster
 from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.system.durations import Duration, seconds_of
 from liferaft.system.iteration import never_cut_short
 
 TICKET_SECONDS: Final = 30.0
@@ -191,19 +192,29 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         value_type: type[ValueT],
         *,
         cluster: Cluster = "",
-        visibility: float = 30.0,
+        visibility: Duration = 30.0,
     ) -> None: ...
 
     @overload
     def __init__(
-        self, queue: str, value_type: Any = Any, *, cluster: Cluster = "", visibility: float = 30.0
+        self,
+        queue: str,
+        value_type: Any = Any,
+        *,
+        cluster: Cluster = "",
+        visibility: Duration = 30.0,
     ) -> None: ...
 
     def __init__(
-        self, queue: str, value_type: Any = Any, *, cluster: Cluster = "", visibility: float = 30.0
+        self,
+        queue: str,
+        value_type: Any = Any,
+        *,
+        cluster: Cluster = "",
+        visibility: Duration = 30.0,
     ) -> None:
         check_name("the queue's name", queue)
-        check_duration("visibility", visibility, VISIBILITY_MIN)
+        visibility = check_duration("visibility", visibility, VISIBILITY_MIN)
         super().__init__(JobQueue, cluster)
         self._queue = queue
         self._values: Values[ValueT] = Values(value_type)
@@ -220,11 +231,11 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         value: ValueT,
         *,
         priority: int = 0,
-        delay: float = 0.0,
+        delay: Duration = 0.0,
         key: str | None = None,
         unique: str | None = None,
         attempts: int = 5,
-        backoff: float = 1.0,
+        backoff: Duration = 1.0,
     ) -> int:
         """Add a job.
 
@@ -246,6 +257,8 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
             UsageError: if a handler passes the `key` of its own job. Nothing was added.
         """
         data = self._values.encode(value)
+        delay = seconds_of(delay)
+        backoff = seconds_of(backoff)
         stub = await self._connected()
         job_id, is_added = await acall(
             stub.put, self._queue, data, priority, delay, key, attempts, backoff, unique
@@ -255,7 +268,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         return job_id
 
     @asynccontextmanager
-    async def take(self, *, timeout: float | None = None) -> AsyncIterator[Task[ValueT]]:
+    async def take(self, *, timeout: Duration | None = None) -> AsyncIterator[Task[ValueT]]:
         """Wait for a job, and hold it during an `async with` block, which a loss cancels.
 
         The job is completed at the end of the block. If the block raises an exception or calls
@@ -284,7 +297,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         handler: Callable[[Task[ValueT]], Awaitable[object]],
         *,
         concurrency: int = 1,
-        time_limit: float | None = None,
+        time_limit: Duration | None = None,
     ) -> None:
         """Await `handler(task)` for each job, up to `concurrency` at a time.
 
@@ -511,10 +524,10 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
 
     @asynccontextmanager
     async def _next(
-        self, timeout: float | None, isolation: _Isolation
+        self, timeout: Duration | None, isolation: _Isolation
     ) -> AsyncIterator[_Attempt[ValueT]]:
         """Wait for a job, and hold it."""
-        check_duration("timeout", 0 if timeout is None else timeout)
+        timeout = None if timeout is None else check_duration("timeout", timeout)
         clock = asyncio.get_running_loop().time  # A test stops the clock of the process.
         end = clock() + (math.inf if timeout is None else timeout)
         stub = await self._connected(timeout)
@@ -618,16 +631,26 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
         value_type: type[ValueT],
         *,
         cluster: Cluster = "",
-        visibility: float = 30.0,
+        visibility: Duration = 30.0,
     ) -> None: ...
 
     @overload
     def __init__(
-        self, queue: str, value_type: Any = Any, *, cluster: Cluster = "", visibility: float = 30.0
+        self,
+        queue: str,
+        value_type: Any = Any,
+        *,
+        cluster: Cluster = "",
+        visibility: Duration = 30.0,
     ) -> None: ...
 
     def __init__(
-        self, queue: str, value_type: Any = Any, *, cluster: Cluster = "", visibility: float = 30.0
+        self,
+        queue: str,
+        value_type: Any = Any,
+        *,
+        cluster: Cluster = "",
+        visibility: Duration = 30.0,
     ) -> None:
         super().__init__(
             lambda: AsyncJobs(queue, value_type, cluster=cluster, visibility=visibility)
@@ -638,7 +661,7 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
         handler: Callable[[Task[ValueT]], object],
         *,
         concurrency: int = 1,
-        time_limit: float | None = None,
+        time_limit: Duration | None = None,
     ) -> None:
         """Call `handler(task)` for each job, until `stop`, SIGTERM or Ctrl-C.
 
@@ -670,11 +693,11 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
         value: ValueT,
         *,
         priority: int = 0,
-        delay: float = 0.0,
+        delay: Duration = 0.0,
         key: str | None = None,
         unique: str | None = None,
         attempts: int = 5,
-        backoff: float = 1.0,
+        backoff: Duration = 1.0,
     ) -> int:
         """Add a job.
 
@@ -710,7 +733,9 @@ class Jobs(BlockingWorker[AsyncJobs[ValueT]]):
             self._helper._client.process.run_ready_jobs()  # noqa: SLF001 - the same helper
         return job_id
 
-    def take(self, *, timeout: float | None = None) -> "AbstractContextManager[Task[ValueT], None]":
+    def take(
+        self, *, timeout: Duration | None = None
+    ) -> "AbstractContextManager[Task[ValueT], None]":
         """Wait for a job, and hold it during a `with` block.
 
         The job is completed at the end of the block. If the block raises an exception or calls

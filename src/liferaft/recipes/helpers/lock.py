@@ -23,6 +23,7 @@ from liferaft.errors import StubClosed, UsageError
 from liferaft.recipes.errors import NotGranted
 from liferaft.recipes.helpers.blocking import Blocking, calling_thread, this_thread
 from liferaft.recipes.helpers.grant import Grant, guarded_by
+from liferaft.system.durations import Duration, seconds_of
 
 BlockT = TypeVar("BlockT")
 
@@ -120,12 +121,12 @@ class AsyncLock:
     def __init__(
         self,
         name: str,
-        timeout: float | None,
+        timeout: Duration | None,
         take: Callable[[float | None, object], Awaitable[Grant]],
         give_back: Callable[[Grant], Awaitable[None]],
     ) -> None:
         self._name = name
-        self._timeout = timeout
+        self._timeout = seconds_of(timeout)
         self._take = take
         self._give_back = give_back
         self._holds: _Holds[AbstractAsyncContextManager[Grant]] = _Holds(name)
@@ -155,7 +156,7 @@ class AsyncLock:
         return self._holds.is_acquired_by(_caller())
 
     def acquire(
-        self, blocking: bool = True, timeout: float | None = None
+        self, blocking: bool = True, timeout: Duration | None = None
     ) -> Coroutine[Any, Any, bool]:
         """Wait for a grant, and hold it until `release`.
 
@@ -201,8 +202,11 @@ class AsyncLock:
 
         return release()
 
-    async def _acquire(self, timeout: float | None, owner: object) -> Grant | None:
-        seconds = self._timeout if timeout is None else None if timeout == -1 else timeout
+    async def _acquire(self, timeout: Duration | None, owner: object) -> Grant | None:
+        # Only the number -1 means no limit, as in `threading`. A negative `timedelta` is refused.
+        seconds = (
+            self._timeout if timeout is None else None if timeout == -1 else seconds_of(timeout)
+        )
         try:
             return await self._take(seconds, owner)
         except NotGranted:
@@ -264,7 +268,7 @@ class Lock:
         """Whether this thread has a grant from this object that is not lost."""
         return self._holds.is_acquired_by(this_thread.identity)
 
-    def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+    def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Wait for a grant, and hold it until `release`.
 
         A loss does not interrupt the work: call `lock.grant.check()` between its steps.

@@ -21,6 +21,7 @@ from liferaft.recipes.helpers.base import AsyncHelper, Cluster, persist
 from liferaft.recipes.helpers.blocking import Blocking, blocking
 from liferaft.recipes.limiter import RateLimiter, Share, check_window
 from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.system.durations import Duration, seconds_of
 
 SHARE_SECONDS: Final = 1.0
 SHARE_PERIODS: Final = 0.04
@@ -63,9 +64,11 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
         ConfigurationError: if a setting of the client is invalid.
     """
 
-    def __init__(self, name: str, limit: int, *, per: float = 1.0, cluster: Cluster = "") -> None:
+    def __init__(
+        self, name: str, limit: int, *, per: Duration = 1.0, cluster: Cluster = ""
+    ) -> None:
         check_name("the name of the limit", name)
-        check_duration("per", per, 0.001)
+        per = check_duration("per", per, 0.001)
         check_window(limit, per)
         super().__init__(RateLimiter, cluster)
         self._name = name
@@ -99,7 +102,7 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
         """
         return not await self._try(key)
 
-    async def acquire(self, key: str = "", *, timeout: float | None = None) -> None:
+    async def acquire(self, key: str = "", *, timeout: Duration | None = None) -> None:
         """Wait for a permit, and use it.
 
         Args:
@@ -112,6 +115,7 @@ class AsyncRateLimit(AsyncHelper[RateLimiter]):
             BadInput: if `timeout` is negative, or the key is too long, as in `allow`.
             LimitReached: if the cluster has too many keys or recent grants of rate limits.
         """
+        timeout = seconds_of(timeout)
         async with self._waiting_for(f"a permit of {self._name!r}", timeout):
             process = self._client.process
             end = math.inf if timeout is None else process.monotonic() + timeout
@@ -197,7 +201,9 @@ class RateLimit(Blocking[AsyncRateLimit]):
         ConfigurationError: if a setting of the client is invalid.
     """
 
-    def __init__(self, name: str, limit: int, *, per: float = 1.0, cluster: Cluster = "") -> None:
+    def __init__(
+        self, name: str, limit: int, *, per: Duration = 1.0, cluster: Cluster = ""
+    ) -> None:
         super().__init__(partial(AsyncRateLimit, name, limit, per=per, cluster=cluster))
 
     allow = blocking(AsyncRateLimit.allow)

@@ -39,6 +39,7 @@ from liferaft.recipes.helpers.grant import Grant, Renewal, State, guarded_by, lo
 from liferaft.recipes.helpers.lock import AsyncLock, Lock, current_owner, owned_by_thread
 from liferaft.rpc.client.watch import watch
 from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.system.durations import Duration, seconds_of
 from liferaft.system.iteration import never_cut_short
 
 ResultT = TypeVar("ResultT")
@@ -93,10 +94,10 @@ class AsyncSession(AsyncHelper[Coordination]):
         self,
         cluster: Cluster = "",
         *,
-        ttl: float = 15.0,
+        ttl: Duration = 15.0,
         on_state: Callable[[State], object] | None = None,
     ) -> None:
-        check_duration("ttl", ttl, TTL_MIN)
+        ttl = check_duration("ttl", ttl, TTL_MIN)
         super().__init__(Coordination, cluster)
         self._ttl = ttl
         self._on_state = on_state
@@ -161,7 +162,12 @@ class AsyncSession(AsyncHelper[Coordination]):
     # Locks.
 
     def lock(
-        self, name: str, *, timeout: float | None = None, value: str = "", reentrant: bool = False
+        self,
+        name: str,
+        *,
+        timeout: Duration | None = None,
+        value: str = "",
+        reentrant: bool = False,
     ) -> AsyncLock:
         """Make a lock that has one holder. Clients get it in the order in which they asked.
 
@@ -179,7 +185,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         """
         return self._lock(name, "lock", 1, value, timeout, is_reentrant=reentrant)
 
-    def write_lock(self, name: str, *, timeout: float | None = None) -> AsyncLock:
+    def write_lock(self, name: str, *, timeout: Duration | None = None) -> AsyncLock:
         """Make a lock for one writer. This is `lock`, under the name that fits `read_lock`.
 
         Args:
@@ -192,7 +198,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         """
         return self.lock(name, timeout=timeout)
 
-    def read_lock(self, name: str, *, timeout: float | None = None) -> AsyncLock:
+    def read_lock(self, name: str, *, timeout: Duration | None = None) -> AsyncLock:
         """Make a lock that readers hold together. A reader waits behind an earlier writer.
 
         Args:
@@ -205,7 +211,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         """
         return self._lock(name, "read", 1, "", timeout)
 
-    def semaphore(self, name: str, size: int, *, timeout: float | None = None) -> AsyncLock:
+    def semaphore(self, name: str, size: int, *, timeout: Duration | None = None) -> AsyncLock:
         """Make a lock that a limited number of clients hold together.
 
         Args:
@@ -225,7 +231,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         kind: Kind,
         size: int,
         value: str,
-        timeout: float | None,
+        timeout: Duration | None,
         *,
         is_reentrant: bool = False,
     ) -> AsyncLock:
@@ -278,7 +284,7 @@ class AsyncSession(AsyncHelper[Coordination]):
         function: Callable[[Grant], Awaitable[ResultT]],
         *,
         value: str = "",
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> ResultT:
         """Become the leader, await `function(grant)`, resign, and return the function's result.
 
@@ -359,7 +365,9 @@ class AsyncSession(AsyncHelper[Coordination]):
 
     # Registries.
 
-    async def register(self, name: str, value: str = "", *, timeout: float | None = None) -> None:
+    async def register(
+        self, name: str, value: str = "", *, timeout: Duration | None = None
+    ) -> None:
         """Be one of the `members` of `name` until `unregister` or `close`.
 
         After a lost session the helper registers again. A second call replaces the registration.
@@ -443,7 +451,7 @@ class AsyncSession(AsyncHelper[Coordination]):
 
     # Barriers.
 
-    async def barrier(self, name: str, size: int, *, timeout: float | None = None) -> None:
+    async def barrier(self, name: str, size: int, *, timeout: Duration | None = None) -> None:
         """Wait until `size` clients wait here. A client whose session has ended does not count.
 
         Args:
@@ -462,7 +470,7 @@ class AsyncSession(AsyncHelper[Coordination]):
 
     @asynccontextmanager
     async def double_barrier(
-        self, name: str, size: int, *, timeout: float | None = None
+        self, name: str, size: int, *, timeout: Duration | None = None
     ) -> AsyncIterator[Grant]:
         """Enter as with `barrier`. At the end, wait until the others have left or have died.
 
@@ -482,6 +490,7 @@ class AsyncSession(AsyncHelper[Coordination]):
                 size.
             LimitReached: if the session, the name or the quota has no room for another claim.
         """
+        timeout = seconds_of(timeout)
         async with self._lock(name, "barrier", size, "", timeout) as grant:
             yield grant
         # The participants of one passage share a token, so it is held until the last has left.
@@ -539,8 +548,9 @@ class AsyncSession(AsyncHelper[Coordination]):
     # Claims.
 
     async def _acquire(
-        self, name: str, kind: Kind, size: int, value: str, timeout: float | None
+        self, name: str, kind: Kind, size: int, value: str, timeout: Duration | None
     ) -> _Held:
+        timeout = seconds_of(timeout)
         async with self._waiting_for(repr(name), timeout) as stub:
             while True:
                 try:
@@ -657,7 +667,7 @@ class Session(Blocking[AsyncSession]):
         self,
         cluster: Cluster = "",
         *,
-        ttl: float = 15.0,
+        ttl: Duration = 15.0,
         on_state: Callable[[State], object] | None = None,
     ) -> None:
         super().__init__(partial(AsyncSession, cluster, ttl=ttl, on_state=on_state))
@@ -673,7 +683,7 @@ class Session(Blocking[AsyncSession]):
         function: Callable[[Grant], ResultT],
         *,
         value: str = "",
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> ResultT:
         """Become the leader, call `function(grant)`, resign, and return the function's result.
 
@@ -718,7 +728,12 @@ class Session(Blocking[AsyncSession]):
             super().close()
 
     def lock(
-        self, name: str, *, timeout: float | None = None, value: str = "", reentrant: bool = False
+        self,
+        name: str,
+        *,
+        timeout: Duration | None = None,
+        value: str = "",
+        reentrant: bool = False,
     ) -> Lock:
         """Make a lock that has one holder. Clients get it in the order in which they asked.
 
@@ -741,7 +756,7 @@ class Session(Blocking[AsyncSession]):
             ),
         )
 
-    def write_lock(self, name: str, *, timeout: float | None = None) -> Lock:
+    def write_lock(self, name: str, *, timeout: Duration | None = None) -> Lock:
         """Make a lock for one writer. This is `lock`, under the name that fits `read_lock`.
 
         Args:
@@ -754,7 +769,7 @@ class Session(Blocking[AsyncSession]):
         """
         return self.lock(name, timeout=timeout)
 
-    def read_lock(self, name: str, *, timeout: float | None = None) -> Lock:
+    def read_lock(self, name: str, *, timeout: Duration | None = None) -> Lock:
         """Make a lock that readers hold together. A reader waits behind an earlier writer.
 
         Args:
@@ -767,7 +782,7 @@ class Session(Blocking[AsyncSession]):
         """
         return Lock(self, partial(AsyncSession.read_lock, name=name, timeout=timeout))
 
-    def semaphore(self, name: str, size: int, *, timeout: float | None = None) -> Lock:
+    def semaphore(self, name: str, size: int, *, timeout: Duration | None = None) -> Lock:
         """Make a lock that a limited number of clients hold together.
 
         Args:

@@ -27,6 +27,7 @@ from liferaft.recipes.kv import (
 )
 from liferaft.rpc.client.watch import watch
 from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.system.durations import Duration, seconds_of
 from liferaft.system.iteration import never_cut_short
 
 
@@ -64,7 +65,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
         value: str | bytes,
         *,
         lease: Grant | int = 0,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
     ) -> int:
         """Set a key. This also replaces its earlier `ttl` or lease.
 
@@ -85,7 +86,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
         """
         stub = await self._connected()
         lease_id = lease.token if isinstance(lease, Grant) else lease
-        return await acall(stub.put, _encoded(key), _encoded(value), lease_id, ttl)
+        return await acall(stub.put, _encoded(key), _encoded(value), lease_id, seconds_of(ttl))
 
     async def get(self, key: AnyStr) -> AnyStr | None:
         """Read the value of a key.
@@ -296,7 +297,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
             yield (_change_of(event, prefix) for event in page.events)
 
     @asynccontextmanager
-    async def lease(self, ttl: float = 15.0) -> AsyncIterator[Grant]:
+    async def lease(self, ttl: Duration = 15.0) -> AsyncIterator[Grant]:
         """Hold a lease for `put`, and renew it. Its keys are deleted when the block ends.
 
         Args:
@@ -319,7 +320,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
                 # A background task may end with `Lost`. Any other error is logged as a failure.
                 raise LeaseLost(str(error)) from error
 
-        check_duration("ttl", ttl, TTL_MIN)
+        ttl = check_duration("ttl", ttl, TTL_MIN)
         stub = await self._connected()
         began = self._client.process.monotonic()
         lease = await acall(stub.grant, self._client.process.lease_seconds(ttl))
@@ -332,7 +333,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
             renewal.stop()
             await self._deliver(partial(call, stub.revoke))
 
-    async def create_lease(self, ttl: float) -> int:
+    async def create_lease(self, ttl: Duration) -> int:
         """Make a lease that is not renewed.
 
         Args:
@@ -345,7 +346,7 @@ class AsyncStore(AsyncHelper[KeyValue]):
             BadInput: if `ttl` is out of range. The least is 0.1.
             LimitReached: if the store has too many leases.
         """
-        return await acall((await self._connected()).grant, ttl)
+        return await acall((await self._connected()).grant, seconds_of(ttl))
 
     async def revoke_lease(self, lease: int) -> None:
         """End a lease now, and delete its keys.

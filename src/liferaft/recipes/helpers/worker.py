@@ -33,6 +33,7 @@ from liferaft.recipes.helpers.base import (
 )
 from liferaft.recipes.helpers.blocking import Blocking, HandOver, calling_thread, is_in_handler
 from liferaft.recipes.helpers.outcome import as_failure, ends_worker
+from liferaft.system.durations import Duration
 from liferaft.system.tasks import log_failure
 
 ValueT = TypeVar("ValueT")
@@ -73,9 +74,11 @@ class Pool:
     `other_work` has the handlers that the owner runs without a task.
     """
 
-    def __init__(self, process: Process, time_limit: float | None, other_work: Sized = ()) -> None:
+    def __init__(
+        self, process: Process, time_limit: Duration | None, other_work: Sized = ()
+    ) -> None:
         if time_limit is not None:
-            check_duration("time_limit", time_limit, 0.001)
+            time_limit = check_duration("time_limit", time_limit, 0.001)
         self._process = process
         self._loop = asyncio.get_running_loop()
         self._time_limit = time_limit
@@ -370,7 +373,7 @@ class AsyncWorker(AsyncHelper[ObjectT]):
     async def _run_pool(
         self,
         loop: Callable[[Pool], Coroutine[Any, Any, None]],
-        time_limit: float | None,
+        time_limit: Duration | None,
         count: int = 1,
     ) -> None:
         self._check_open()

@@ -13,10 +13,12 @@ import math
 import time
 from collections.abc import Callable
 from contextvars import ContextVar, Token
+from typing import overload
 
 import msgspec
 
 from liferaft.errors import ConfigurationError
+from liferaft.system.durations import Duration, seconds_of
 
 
 class _Deadline(msgspec.Struct, frozen=True):
@@ -35,7 +37,7 @@ _current: ContextVar[_Deadline | None] = ContextVar("liferaft_deadline", default
 _of_call: ContextVar[_CallDeadline | None] = ContextVar("liferaft_call_deadline", default=None)
 
 
-def deadline(seconds: float) -> "_Block":
+def deadline(seconds: Duration) -> "_Block":
     """Set a deadline, `seconds` from now, for every call made inside the block.
 
     If an enclosing block has an earlier deadline, the earlier deadline applies.
@@ -50,7 +52,7 @@ def deadline(seconds: float) -> "_Block":
         A context manager for `with` or `async with`.
 
     Raises:
-        ConfigurationError: at the start of the block, if `seconds` is not a number.
+        ConfigurationError: at the start of the block, if `seconds` is no number or `timedelta`.
     """
     return _Block(seconds)
 
@@ -58,7 +60,7 @@ def deadline(seconds: float) -> "_Block":
 class _Block:
     """The result of `deadline`. It takes half the time of a `contextlib.contextmanager`."""
 
-    def __init__(self, seconds: float) -> None:
+    def __init__(self, seconds: Duration) -> None:
         self._seconds = seconds
 
     def __enter__(self) -> None:
@@ -74,12 +76,16 @@ class _Block:
         self.__exit__()
 
 
-def checked_seconds(subject: str, seconds: float | None) -> float | None:
+@overload
+def checked_seconds(subject: str, duration: Duration) -> float: ...
+@overload
+def checked_seconds(subject: str, duration: None) -> None: ...
+def checked_seconds(subject: str, duration: Duration | None) -> float | None:
     """Return a user's time as a `float`, the only type that a frame may have for it.
 
     Raises `ConfigurationError` for NaN, and for a value that is not a number.
     """
-    if seconds is None:
+    if (seconds := seconds_of(duration)) is None:
         return None
     try:
         if not math.isnan(seconds):

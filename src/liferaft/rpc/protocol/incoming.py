@@ -22,6 +22,7 @@ import msgspec
 from liferaft.errors import Overloaded, SessionExpired
 from liferaft.rpc.protocol.dispatch import RETRY_AFTER
 from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.system.durations import Duration, seconds_of
 
 SESSION_KEPT_MIN: Final = 60.0
 """Seconds for which a server keeps a session after its last call, regardless of its limits."""
@@ -189,7 +190,7 @@ class MemoryLimits(msgspec.Struct, frozen=True):
     """
 
     sessions_max: int = 10_000
-    session_idle_max: float = 600.0
+    session_idle_max: Duration = 600.0
     replies_max: int = 16_384
     session_reply_bytes_max: int = 16 * 1024 * 1024
     reply_bytes_max: int = 64 * 1024 * 1024
@@ -270,7 +271,7 @@ class IncomingSessions(Generic[ExecutionT]):
 
     def _expire_idle(self, now: float) -> None:
         for session_id, session in list(self._sessions.items()):
-            idle_max = max(self._memory.session_idle_max, SESSION_KEPT_MIN)
+            idle_max = max(seconds_of(self._memory.session_idle_max), SESSION_KEPT_MIN)
             is_idle = now - session.active_at > idle_max
             if is_idle and not session.is_running:
                 self._sessions.pop(session_id).expire()

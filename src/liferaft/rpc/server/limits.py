@@ -5,10 +5,11 @@ import msgspec
 from liferaft.errors import ConfigurationError
 from liferaft.rpc.context.deadline import checked_seconds
 from liferaft.rpc.transport.base import FRAME_BYTES_CEILING, FRAME_BYTES_MAX
+from liferaft.system.durations import Duration
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """Limits of one server; times in seconds.
+    """Limits of one server; a time is a number of seconds or a `timedelta`.
 
     `connections_max` is the maximum number of client connections. The server allows fewer if the
     process's limit on open files is too low. `in_flight_max` applies to each connection; a
@@ -18,8 +19,8 @@ class Limits(msgspec.Struct, frozen=True):
 
     connections_max: int = 10_000
     in_flight_max: int = 4_096
-    handshake_timeout: float = 5.0
-    silence_max: float = 60.0
+    handshake_timeout: Duration = 5.0
+    silence_max: Duration = 60.0
     frame_bytes_max: int = FRAME_BYTES_MAX
 
     def __post_init__(self) -> None:

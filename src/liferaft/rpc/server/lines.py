@@ -33,6 +33,7 @@ from liferaft.rpc.transport.stream import LARGE_FRAMES_MAX, StreamTransport
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, renumbered
 from liferaft.rpc.wire.codec import decode_frame, encode_failure
+from liferaft.system.durations import seconds_of
 
 LINES_MAX: Final = 256
 """The open lines of one server."""
@@ -359,7 +360,8 @@ class LineTable:
         self.forget(
             lambda line: (
                 line.execution is None
-                and now - line.active_at > IDLE_MAX + line.dispatcher.memory.session_idle_max
+                and now - line.active_at
+                > IDLE_MAX + seconds_of(line.dispatcher.memory.session_idle_max)
             )
         )
 

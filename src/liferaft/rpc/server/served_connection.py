@@ -43,6 +43,7 @@ from liferaft.rpc.transport.stream import StreamTransport
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import abridge_handshake, encode
+from liferaft.system.durations import seconds_of
 
 REJECT_WITHIN: Final = 0.1
 """Seconds after which a rejected connection is aborted.
@@ -143,7 +144,7 @@ class ServedConnection:
         self._is_attached = False
         # The objects that this connection has bound, and to which any client may open lines.
         self._with_lines: dict[str, ObjectDispatcher] = {}
-        timeout = server.limits.handshake_timeout
+        timeout = seconds_of(server.limits.handshake_timeout)
         self._handshake_timer = loop.call_later(timeout, self._handshake_late)
 
     @property

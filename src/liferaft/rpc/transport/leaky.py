@@ -34,6 +34,7 @@ from liferaft.rpc.transport.base import (
 )
 from liferaft.rpc.transport.frames import Sendable, joined
 from liferaft.rpc.transport.tls import Certificate
+from liferaft.system.durations import Duration, seconds_of
 
 REORDER_SECONDS_MIN = 0.02
 """A reordered frame is delayed by up to this time, or by up to `delay_max` if that is longer."""
@@ -53,8 +54,8 @@ class Leak(msgspec.Struct, frozen=True, kw_only=True):
     """Probability that a frame is dropped, from 0 to 1."""
     duplicate: float = 0.0
     """Probability that a frame arrives twice, from 0 to 1. Each copy has its own delay."""
-    delay_min: float = 0.0
-    delay_max: float = 0.0
+    delay_min: Duration = 0.0
+    delay_max: Duration = 0.0
     """Each frame is delayed by a uniformly random time from `delay_min` to `delay_max` seconds. If
     the two values differ, frames may be reordered."""
     reorder: float = 0.0
@@ -70,10 +71,10 @@ class Leak(msgspec.Struct, frozen=True, kw_only=True):
             if not 0 <= value <= 1:
                 raise ConfigurationError(f"{name} is {value}: it must be a probability from 0 to 1")
         for name in ("delay_min", "delay_max", "bytes_per_second"):
-            value = getattr(self, name)
+            value = seconds_of(getattr(self, name))
             if not (isinstance(value, int | float) and 0 <= value < math.inf):
                 raise ConfigurationError(f"{name} is {value}: it must be a number of at least 0")
-        if self.delay_min > self.delay_max:
+        if seconds_of(self.delay_min) > seconds_of(self.delay_max):
             raise ConfigurationError(
                 f"delay_min ({self.delay_min}) is greater than delay_max ({self.delay_max})"
             )
@@ -244,11 +245,11 @@ class LeakyDirection:
         if leak.bytes_per_second:
             due = max(now, self._bandwidth_free_at) + size_bytes / leak.bytes_per_second
             self._bandwidth_free_at = due
-        if leak.delay_max:
-            due += self._random.uniform(leak.delay_min, leak.delay_max)
+        if delay_max := seconds_of(leak.delay_max):
+            due += self._random.uniform(seconds_of(leak.delay_min), delay_max)
         if leak.reorder and self._random.random() < leak.reorder:
             self._reordered += 1
-            due += self._random.uniform(0, max(leak.delay_max, REORDER_SECONDS_MIN))
+            due += self._random.uniform(0, max(delay_max, REORDER_SECONDS_MIN))
         return due
 
     def _hold(self, due: float, frame: bytes) -> None:

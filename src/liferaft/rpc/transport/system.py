@@ -15,6 +15,7 @@ from liferaft.rpc.transport.stream import FRAME_TIMEOUT
 from liferaft.rpc.transport.tcp import connect_tcp, listen_tcp
 from liferaft.rpc.transport.tls import Credentials, Tls
 from liferaft.rpc.transport.unix import connect_unix, listen_unix
+from liferaft.system.durations import Duration, seconds_of
 from liferaft.system.operating_system import HAS_UNIX_SOCKETS
 
 
@@ -30,7 +31,7 @@ class SystemNetwork:
     def __init__(
         self,
         *,
-        frame_timeout: float = FRAME_TIMEOUT,
+        frame_timeout: Duration = FRAME_TIMEOUT,
         tls: Tls | None = None,
         insecure: bool = False,
     ) -> None:
@@ -41,6 +42,7 @@ class SystemNetwork:
                 " for a server. For a client, write tls=liferaft.Tls(), and add authority=..."
                 " unless the system trusts the server's certificate"
             )
+        frame_timeout = seconds_of(frame_timeout)
         if not (isinstance(frame_timeout, int | float) and 0 < frame_timeout < float("inf")):  # type: ignore[redundant-expr]
             raise ConfigurationError(
                 f"frame_timeout is {frame_timeout}: it must be a number of seconds above 0"

@@ -15,6 +15,7 @@ from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.transport.address import Address
+from liferaft.system.durations import Duration, seconds_of
 from liferaft.testing.sim.environment.loop import Clock, SimulatedMachine, VirtualLoop, running_loop
 from liferaft.testing.sim.threads import SimulatedThreads
 from liferaft.testing.sim.world import World
@@ -28,14 +29,14 @@ class SimulatedClient(Client):
 
     _is_simulated = True
 
-    def __init__(self, world: World, name: str, timeout: float = 10.0) -> None:
+    def __init__(self, world: World, name: str, timeout: Duration = 10.0) -> None:
         # The base class would read the real configuration.
         self.address = ",".join(world.node_ids)
         self.machine: Final = SimulatedMachine(name, Clock())
         self.connections: Final[dict[int, ClientConnection]] = {}
         """The open connections, by the `id` of their stub."""
         self._world = world
-        self.timeout = timeout
+        self.timeout = seconds_of(timeout)
         self.process = _SimulatedProcess(self, Random(f"{world.seed} {name}"))
 
     @override

@@ -6,6 +6,7 @@ from typing import Final
 
 from liferaft.actors.worker.worker import Worker, check_new_classes
 from liferaft.recipes.errors import TimeLimitExceeded
+from liferaft.system.durations import Duration
 from liferaft.testing.sim.client import SimulatedClient, kill_machine
 from liferaft.testing.sim.environment.loop import running_loop
 
@@ -22,7 +23,7 @@ class SimulatedWorker:
         client: SimulatedClient,
         classes: Iterable[type],
         concurrency: int,
-        time_limit: float | None,
+        time_limit: Duration | None,
     ) -> None:
         self.client: Final = client
         """The worker's access to the cluster."""
