@@ -1,15 +1,19 @@
 """The API of clients: one class in three ways, bad input, and the management of actors."""
 
 import asyncio
+import enum
+from http import HTTPStatus
 from typing import Any
+from uuid import UUID
 
 import pytest
 
 import liferaft
 from liferaft import BadInput, acall, asend
 from liferaft.actors.store import ActorStore
+from liferaft.levels import EVERYDAY_LEVEL
 from liferaft.recipes.todo import NoSuchItem, Todo, TodoList
-from liferaft.testing import LocalClusterFactory, SimulatedCluster
+from liferaft.testing import LocalActors, LocalClusterFactory, ManualClock, SimulatedCluster
 from tests.actors.harness import Probe, do, effects, notes, probes, scripted, simulated
 
 
@@ -42,10 +46,61 @@ def test_the_todo_list_runs_served_replicated_and_as_an_actor(
     lists.close()
 
 
-@pytest.mark.parametrize("key", ["", "k" * 257, 7, None, "\ud800"], ids=lambda key: ascii(key)[:9])
+@pytest.mark.parametrize(
+    "key", ["", "k" * 257, True, 7.0, None, "\ud800"], ids=lambda key: ascii(key)[:9]
+)
 def test_a_bad_key_of_an_actor_is_refused(key: Any) -> None:
     with pytest.raises(BadInput, match=r"the key of an actor.*Nothing was"):
         probes[key]
+
+
+class Floor(int, enum.Enum):
+    FIRST = 1
+
+
+class Color(str, enum.Enum):  # noqa: UP042 - its `str` is not its value
+    RED = "red"
+
+
+@pytest.mark.parametrize(
+    ("key", "text"),
+    [
+        (-7, "-7"),
+        (0, "0"),
+        (UUID(int=10), "00000000-0000-0000-0000-00000000000a"),
+        (HTTPStatus.OK, "200"),
+        (Floor.FIRST, "1"),
+        (Color.RED, "red"),
+    ],
+)
+@pytest.mark.slow
+def test_a_key_means_its_text(key: Any, text: str) -> None:
+    with LocalActors(Probe):
+        probes[key].note("x")
+
+        assert [text] == list(probes)
+        assert key in probes
+        assert True not in probes
+        assert probes.state(key) == probes.state(text)
+        assert [] == list(probes.keys(after=key))
+        assert [] == list(probes.sizes(after=key))
+        assert probes.delete(key)
+        assert key not in probes
+
+
+class Indexer:
+    def index(self) -> None:
+        probes[7]
+
+
+def test_a_replicated_command_gets_the_old_refusal_of_a_key_below_the_level() -> None:
+    clock = ManualClock(Indexer())
+    clock._commands.rules = EVERYDAY_LEVEL
+    clock.stub.index()
+
+    clock._commands.rules = EVERYDAY_LEVEL - 1
+    with pytest.raises(BadInput, match="must be a str, not int"):
+        clock.stub.index()
 
 
 @pytest.mark.parametrize("function", [liferaft.key, liferaft.call_id, liferaft.delete_actor])

@@ -23,7 +23,7 @@ class Adding(Protocol):
 
 
 async def use() -> None:
-    cart = liferaft.Actors(Cart)[7]  # error: Invalid index type
+    cart = liferaft.Actors(Cart)[7.5]  # error: Invalid index type
     cart = liferaft.Actors(Cart)["ann"]
     cart.add("two")  # error: "add"
     cart.pay(5)  # error: must be used

@@ -38,6 +38,9 @@ carts = liferaft.Actors(Cart)
 
 def blocking() -> None:
     assert_type(carts, liferaft.Actors[Cart])
+    assert_type(carts[7], Cart)
+    assert_type(carts[liferaft.uuid4()], Cart)
+    carts.delete(liferaft.uuid4())
     assert_type(carts["ann"].add("tea"), int)
     assert_type(liferaft.Actors(Adding, name="Cart")["ann"], Adding)
     liferaft.Actors.named("Cart")["ann"].anything()
