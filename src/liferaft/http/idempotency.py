@@ -15,7 +15,7 @@ import msgspec
 from liferaft.errors import InvalidArgument
 from liferaft.rpc.client.router import Router
 from liferaft.rpc.runtime.interception import InterceptedConnection
-from liferaft.rpc.runtime.stub import borrowing_stub, core_of, is_stub
+from liferaft.rpc.runtime.stub import LazyStubCore, borrowing_stub, core_of, is_stub
 from liferaft.rpc.wire.frames import SESSION_BYTES
 
 KEY_HEADER: Final = "Idempotency-Key"
@@ -50,7 +50,10 @@ async def stub_for_key(stub: object, key: str, method: str, body: bytes) -> Asyn
     cluster, and the errors of connecting.
     """
     session_id = request_digest(key, method, body)
-    router = core_of(stub).connection if is_stub(stub) else None
+    core = core_of(stub) if is_stub(stub) else None
+    if isinstance(core, LazyStubCore):
+        core.renew()
+    router = None if core is None else core.connection
     if isinstance(router, InterceptedConnection):
         # An interceptor could retry, and would then send the command under a second number.
         router = router.inner
