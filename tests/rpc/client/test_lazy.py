@@ -2,6 +2,7 @@
 
 import asyncio
 import queue
+import threading
 
 import httpx
 import pytest
@@ -11,6 +12,7 @@ from liferaft.client.client import local_client
 from liferaft.http import Gateway
 from liferaft.node.local_cluster import free_addresses
 from liferaft.recipes.counter import Counter
+from liferaft.rpc.context import replica
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.testing import LocalActors
 from liferaft.testing.guard import standing_in
@@ -47,19 +49,20 @@ def address(monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("is_explicit", [False, True])
 def test_a_call_fails_while_the_server_is_down_and_a_later_one_succeeds(address, is_explicit):
-    with liferaft.connect(Echo, address if is_explicit else None, lazy=True) as echo:
-        with pytest.raises(liferaft.Unreachable, match=address), liferaft.deadline(0.05):
+    with liferaft.connect(Echo, address if is_explicit else None, lazy=True, timeout=0.05) as echo:
+        with pytest.raises(liferaft.Unreachable, match=address):
             echo.name()
-        with liferaft.serve(Echo(), address):
+        with liferaft.serve(Echo(), address), liferaft.deadline(30):
             assert "echo" == echo.name()
 
 
 @pytest.mark.slow
 async def test_an_async_call_waits_for_the_server(address):
-    async with liferaft.aconnect(Echo, lazy=True) as echo:
-        with pytest.raises(liferaft.Unreachable), liferaft.deadline(0.05):
+    async with liferaft.aconnect(Echo, lazy=True, timeout=0.05) as echo:
+        with pytest.raises(liferaft.Unreachable):
             await echo.name()
-        waiting = asyncio.ensure_future(echo.name())
+        with liferaft.deadline(30):
+            waiting = asyncio.ensure_future(echo.name())
         async with liferaft.aserve(Echo(), address):
             assert "echo" == await waiting
 
@@ -121,6 +124,36 @@ def test_a_stub_that_is_closed_before_its_first_call_stays_closed(address):
         echo.name()
 
 
+async def test_an_async_stub_is_closed_before_its_first_call(address):
+    echo = await liferaft.aconnect(Echo, lazy=True)
+    await liferaft.aclose(echo)
+
+    with pytest.raises(liferaft.StubClosed):
+        await echo.name()
+
+
+def test_it_contacts_no_server_and_starts_no_thread_before_its_first_call(address):
+    """Test modules make their stubs at import time, when no test has replaced the cluster yet."""
+    threads = threading.active_count()
+
+    with liferaft.connect(Echo, lazy=True) as echo:
+        assert address in repr(echo)
+        assert threading.active_count() <= threads
+
+
+def test_a_replicated_class_cannot_make_one(address):
+    with replica.in_hook(), pytest.raises(liferaft.UsageError, match="replicated class"):
+        liferaft.connect(Echo, address, lazy=True)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_an_awaited_watch_is_the_first_call_of_a_blocking_stub():
+    async with liferaft.Node(Counter, data=":memory:") as node:
+        with liferaft.connect(Counter, node.address, lazy=True) as counter:
+            assert 0 == await anext(liferaft.watch(counter.get, "a"))
+
+
 def test_a_wrong_option_is_refused_at_once(address):
     with pytest.raises(liferaft.ConfigurationError, match="lazy=True does not work"):
         liferaft.connect(Echo, "name:echo", lazy=True)
@@ -136,10 +169,11 @@ def test_a_global_stub_follows_the_cluster_of_each_test(address):
         liferaft.connect(Echo, lazy=True) as echo,
         liferaft.connect(Echo, address, lazy=True) as explicit,
     ):
-        first = core_of(echo).connection
+        assert "configured" == echo.name()
+        close_first = core_of(echo)._finalizer
         with standing_in(local_client(other.address)):
             assert ("test", "configured") == (echo.name(), explicit.name())
-            assert first.is_closed
+            assert not close_first.alive
         with LocalActors(), pytest.raises(liferaft.UsageError, match="must not reach"):
             echo.name()
         assert "configured" == echo.name()
@@ -195,7 +229,7 @@ async def test_a_request_with_an_idempotency_key_reaches_the_cluster_of_the_test
 @pytest.mark.linux("it forks")
 def test_a_forked_child_connects_without_blocking_its_event_loop(address):
     program = f"""
-        import asyncio, os, liferaft
+        import asyncio, contextlib, os, liferaft
 
         class Echo:
             def name(self) -> str:
@@ -208,6 +242,8 @@ def test_a_forked_child_connects_without_blocking_its_event_loop(address):
                 print(await waiting, flush=True)
 
         echo = liferaft.connect(Echo, {address!r}, lazy=True)
+        with contextlib.suppress(liferaft.LiferaftError), liferaft.deadline(0.01):
+            echo.name()
         if os.fork():
             os.wait()
         else:

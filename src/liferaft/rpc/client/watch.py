@@ -28,7 +28,7 @@ from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.context.reads import SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.runtime.bridge import Bridge
 from liferaft.rpc.runtime.connection import CallRequest
-from liferaft.rpc.runtime.stub import StubCore, core_of, is_stub
+from liferaft.rpc.runtime.stub import LazyStubCore, StubCore, core_of, is_stub
 from liferaft.rpc.schema.interface import MethodSignature
 
 ResultT = TypeVar("ResultT")
@@ -83,6 +83,8 @@ class Watch(Generic[ResultT]):
 
     async def __anext__(self) -> ResultT:
         core = self._core
+        if isinstance(core, LazyStubCore):
+            core.renew()  # Before its first call, it has no runner.
         if isinstance(core.runner, Bridge):
             result = await core.runner_for(self._method).arun(self._next(ambient.time_left()))
         else:
