@@ -272,15 +272,23 @@ def test_a_timedelta_means_its_seconds(name):
 def test_an_empty_timedelta_makes_one_attempt():
     """It is not equal to 0, with which the helpers compare a timeout."""
 
+    async def stay(barrier):
+        async with barrier:
+            await forever(None)
+
     async def use(w):
         zero = timedelta(0)
         assert not await w.session.lock("held").acquire(timeout=zero)
         assert not await w.session.lock("held", timeout=zero).acquire()
         with pytest.raises(NotGranted):
             await w.session.lead("held", forever, timeout=zero)
-        await enter(w.session.double_barrier("b", 1, timeout=zero))
+        staying = asyncio.ensure_future(stay(w.session.double_barrier("b", 2)))
+        await asyncio.sleep(0.3)
+        await asyncio.wait_for(enter(w.session.double_barrier("b", 2, timeout=zero)), 5)
+        staying.cancel()
+        await asyncio.wait([staying])
 
-    assert simulate(use) < 1
+    assert simulate(use) < 2
 
 
 @pytest.mark.slow

@@ -112,8 +112,9 @@ def test_a_one_way_call_waits_only_for_the_first_connection(address):
 
 async def test_an_async_one_way_call_waits_for_the_first_connection(address):
     async with liferaft.aconnect(Echo, lazy=True) as echo:
-        with pytest.raises(liferaft.Unreachable), liferaft.deadline(0.01):
-            await echo.note("refused")
+        for _ in range(2):
+            with pytest.raises(liferaft.Unreachable), liferaft.deadline(0.01):
+                await echo.note("refused")
 
 
 def test_a_stub_that_is_closed_before_its_first_call_stays_closed(address):
