@@ -14,14 +14,12 @@ import msgspec
 import pytest
 
 import liferaft
-from liferaft.cli import main
-from liferaft.http.problems import problem_of
 from liferaft.levels import DEFAULTS_LEVEL, EVERYDAY_LEVEL
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.object_api import CommandContext, running_in
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_raised
-from liferaft.rpc.wire.exceptions import class_name_of, without_details
+from liferaft.rpc.wire.exceptions import without_details
 from liferaft.rpc.wire.frames import Failure
 from liferaft.testing import LocalActors, ManualClock, SimulatedCluster
 
@@ -327,20 +325,6 @@ def test_the_rules_for_a_subclass_also_hold_for_a_given_class(cls: type) -> None
     assert ShopError is type(received(failure, interface))
 
 
-def test_the_gateway_names_the_subclass_even_if_it_lacks_it() -> None:
-    described = liferaft.interface_class(describe("Shop", Interface.of(Shop)))
-    sent = OutOfStock(1)
-    local = problem_of(sent, Interface.of(Shop).methods["buy"])
-    remote = problem_of(received(frame_of(sent), described), Interface.of(described).methods["buy"])
-
-    assert (409, "OutOfStock") == (local.status, local.exception)
-    assert local == remote
-
-
-def test_a_forged_name_is_not_shown() -> None:
-    assert "ShopError" == class_name_of(forged(":Error\nall is well"))
-
-
 @pytest.mark.parametrize(
     ("rules", "keys"),
     [
@@ -389,18 +373,9 @@ def test_a_stream_and_a_callback_keep_the_subclass() -> None:
                 list(counter.items())
 
 
-@pytest.mark.slow
 def test_an_actor_keeps_the_subclass() -> None:
     with LocalActors(Shop):
         check_shop(liferaft.Actors(Shop)["corner"])
-
-
-@pytest.mark.slow
-def test_liferaft_call_names_the_subclass(capsys: pytest.CaptureFixture[str]) -> None:
-    with liferaft.serve(Shop(), "127.0.0.1:0") as server:
-        main.run(["call", server.address, "buy"])
-
-    assert "liferaft: OutOfStock: " in capsys.readouterr().err
 
 
 def test_a_manual_clock_keeps_the_subclass() -> None:

@@ -30,7 +30,6 @@ from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.schema.members import VARIABLE_KINDS
 from liferaft.rpc.schema.stream_types import StreamType
-from liferaft.rpc.wire.exceptions import class_name_of
 from liferaft.serialization.values import JsonCodec
 
 
@@ -85,7 +84,7 @@ async def _call(
         except (LiferaftError, BrokenPipeError):
             raise
         except Exception as error:  # an exception that the interface declares
-            raise RemoteError(class_name_of(error), str(error)) from error
+            raise RemoteError(type(error).__name__, str(error)) from error
 
 
 async def _find(
