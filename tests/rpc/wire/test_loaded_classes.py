@@ -1,9 +1,11 @@
 """A declared exception keeps its subclass, and a forged reply can choose no other class."""
 
+import concurrent.futures
 import copy
 import enum
 import json
 import sys
+import urllib.error
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -265,6 +267,36 @@ def test_a_library_that_the_interface_does_not_import_cannot_be_chosen(module_of
     module_of("library.errors", Error=ValueError)
 
     assert ValueError is type(forged("library.errors:Error", base=ValueError))
+
+
+def test_the_repr_of_a_library_does_not_get_the_values_of_a_peer() -> None:
+    code = msgspec.Raw(encode("\x1b[2J"))
+
+    error = forged("urllib.error:HTTPError", base=OSError, attributes={"code": code})
+
+    assert isinstance(error, urllib.error.HTTPError)
+    assert "HTTPError()" == repr(error)
+
+
+class Empty(ShopError):
+    def __len__(self) -> int:
+        return 0
+
+
+def test_a_future_raises_a_subclass_that_is_false() -> None:
+    future = concurrent.futures.Future()
+    future.set_exception(transfer(Empty()))
+
+    with pytest.raises(Empty):
+        future.result()
+
+
+def test_a_forged_original_cannot_set_a_special_attribute() -> None:
+    notes = msgspec.Raw(encode(["\x1b[2J"]))
+
+    error = forged(":StockError", originals={"__notes__": (0, notes)})
+
+    assert not hasattr(error, "__notes__")
 
 
 def test_an_imported_subclass_keeps_its_class_and_attributes() -> None:
