@@ -1,6 +1,7 @@
 """`@liferaft.sealed`: a base class stands for the subclasses in its module."""
 
 from abc import ABC, abstractmethod
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 
@@ -274,6 +275,31 @@ def test_a_response_has_the_tag_beside_a_serializer():
     response = JsonCodec(Message, mode=Mode.RESPONSE).encode(Login(name="ann"))
 
     assert b'{"type":"Login","value":"hidden"}' == response
+
+
+class Feed(pydantic.BaseModel):
+    events: Iterable[Event]
+
+
+class Wrapped(pydantic.BaseModel):
+    batch: Batch
+
+    @pydantic.model_serializer(mode="wrap")
+    def _write(self, write):
+        return write(self)
+
+
+class WithWrappedField(pydantic.BaseModel):
+    event: Annotated[Event, pydantic.WrapSerializer(lambda value, write: write(value))]
+
+
+@pytest.mark.parametrize(
+    ("hint", "mode"),
+    [(Feed, Mode.JSON), (Wrapped, Mode.RESPONSE), (WithWrappedField, Mode.RESPONSE)],
+)
+def test_pydantic_must_not_write_a_subclass_as_its_base(hint, mode):
+    with pytest.raises(UnsupportedType, match="each subclass of the sealed Event as its base"):
+        JsonCodec(hint, mode=mode)
 
 
 def test_a_serializer_must_not_get_the_secret_of_a_subclass():

@@ -19,7 +19,7 @@ from liferaft.serialization.errors import Mismatch, UnsupportedType, call_user_c
 from liferaft.serialization.generics import without_aliases
 from liferaft.serialization.records.classes import attributes_of, is_record, layout_of
 from liferaft.serialization.records.layout import Field, Layout
-from liferaft.serialization.sealed import members_of_sealed
+from liferaft.serialization.sealed import is_sealed, members_of_sealed
 
 MASK: Final = "**********"
 """What a response shows in place of a secret."""
@@ -126,7 +126,7 @@ def as_response(layout: Layout) -> Layout:
         return layout
     if not hasattr(cls, "__pydantic_serializer__"):
         raise UnsupportedType(NEEDS_MODEL).inside(f"{cls.__name__}.{min(written | conditions)}")
-    check_no_secret(*written.values())
+    check_writable(*written.values())
 
     def read(record: Any, name: str, missing: Any) -> Any:
         if name in written:
@@ -139,20 +139,36 @@ def as_response(layout: Layout) -> Layout:
     return layout._replace(fields=fields, read=read, is_native=False)
 
 
-def check_no_secret(*hints: Any) -> None:
+def check_writable(*hints: Any) -> None:
     """Raise `UnsupportedType` if pydantic, which runs all serializers, could reveal a secret."""
     if any(map(reaches_secret, hints)):
         raise UnsupportedType(_MAY_REVEAL)
+    check_no_sealed("Move the serializer to the subclasses, or name them in a union", *hints)
+
+
+def check_no_sealed(advice: str, *hints: Any) -> None:
+    """Refuse the annotations of values that pydantic writes, if they lead to a sealed class.
+
+    pydantic would use the fields of the base, and so also show one that a subclass hides.
+    """
+    for base in (each for hint in hints for each in _reached_by(hint) if is_sealed(each)):
+        text = f"pydantic would write each subclass of the sealed {base.__name__} as its base"
+        raise UnsupportedType(f"{text}. {advice}")
 
 
 def reaches_secret(hint: Any) -> bool:
     """Return whether a response masks any part of an annotation, also in its records."""
+    return any(map(has_secret, _reached_by(hint)))
+
+
+def _reached_by(hint: Any) -> list[Any]:
+    """Return an annotation with its parts at any depth, also those in its records."""
     found = [hint]
     for each in map(without_aliases, found):
         layout = None if typing.get_origin(each) in _WRAPPERS else layout_of(each)
         inner = typing.get_args(each) if layout is None else [f.hint for f in layout.fields]
         found += [part for part in (*inner, *members_of_sealed(each)) if part not in found]
-    return any(map(has_secret, found))
+    return list(map(without_aliases, found))
 
 
 def _holds_secret(value: Any) -> bool:
