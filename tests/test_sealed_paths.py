@@ -8,9 +8,11 @@ import pytest
 
 import liferaft
 from liferaft.http import Gateway
+from liferaft.levels import EVERYDAY_LEVEL
 from liferaft.recipes import Jobs
 from liferaft.replicated.hosted_object import host_objects
 from liferaft.replicated.versions import fingerprint
+from liferaft.serialization.sealed import members_of_sealed
 from liferaft.testing import LocalActors, ManualClock, SimulatedCluster
 from tests.cli.harness import run
 from tests.support.modules import module_of  # noqa: F401 - a fixture
@@ -68,6 +70,18 @@ class Ledger:
     @liferaft.query
     def all(self) -> list[Rule]:
         return self.rules
+"""
+
+OTHER_USES = """
+class Shop:
+    def __init__(self) -> None:
+        self.rules: list[Rule] = []
+
+class Timed:
+    def start(self) -> None:
+        liferaft.after(1, self._apply, TREE)
+
+    def _apply(self, rule: Rule) -> None: ...
 """
 
 FLAT = {"type": "Flat", "value": {"cents": 1}}
@@ -161,6 +175,42 @@ def test_the_fingerprint_covers_a_subclass_that_no_code_names(module_of):  # noq
     assert shop.Old in fingerprint.walk_of(shop.Shop).definitions
 
 
+def test_a_subclass_below_the_first_use_is_refused_at_the_start(module_of):  # noqa: F811
+    late = "@dataclass\nclass Late(Rule): ...\n"
+    shop = module_of(f"{source_of('dataclass')}ledgers = liferaft.Actors(Ledger)\n{late}")
+
+    with pytest.raises(liferaft.LiferaftError, match="Late is defined too late"):
+        LocalActors(shop.Ledger)
+
+
+def test_a_subclass_that_the_module_imports_is_no_member(module_of):  # noqa: F811
+    shop = module_of(STORED_ONLY)
+    other = module_of(f"import {shop.__name__} as shop\nclass New(shop.Old): ...")
+    shop.New = other.New
+
+    assert [shop.Old] == members_of_sealed(shop.Rule)
+
+
+def test_the_search_for_members_loads_no_lazy_object(module_of):  # noqa: F811
+    lazy = "class Lazy:\n    __class__ = property(lambda _: 1 / 0)\nsettings = Lazy()"
+    shop = module_of(STORED_ONLY + lazy)
+
+    assert [shop.Old] == members_of_sealed(shop.Rule)
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "abstract"])
+@pytest.mark.parametrize("level", [EVERYDAY_LEVEL - 1, EVERYDAY_LEVEL])
+def test_an_old_command_gets_the_old_text_of_a_refusal(kind, level, module_of):  # noqa: F811
+    shop = module_of(source_of(kind, sealed="") + OTHER_USES)
+    clock = ManualClock(shop.Timed())
+    clock._commands.rules = level
+
+    with pytest.raises(liferaft.LiferaftError) as refused:
+        clock.stub.start()
+
+    assert (level == EVERYDAY_LEVEL) == ("liferaft.sealed" in str(refused.value))
+
+
 ADVICE = r"put @liferaft.sealed on `?Rule"
 
 
@@ -185,20 +235,7 @@ def test_the_refusal_of_a_subclass_names_the_decorator(kind, module_of):  # noqa
     ],
 )
 def test_the_refusal_of_an_abstract_base_names_the_decorator(use, module_of):  # noqa: F811
-    shop = module_of(
-        source_of("abstract", sealed="")
-        + """
-class Shop:
-    def __init__(self) -> None:
-        self.rules: list[Rule] = []
-
-class Timed:
-    def start(self) -> None:
-        liferaft.after(1, self._apply, TREE)
-
-    def _apply(self, rule: Rule) -> None: ...
-"""
-    )
+    shop = module_of(source_of("abstract", sealed="") + OTHER_USES)
 
     with pytest.raises(liferaft.LiferaftError, match=ADVICE):
         use(shop)

@@ -41,6 +41,7 @@ PAID = "\n@dataclass\nclass Paid(Event):\n    cents: int\n\n"
 WITH_PAID = SEALED + PAID
 RENAMED = WITH_PAID.replace("Paid", "Settled")
 
+ADVICE = "the old values need a copy of it with another name and no decorator"
 OLD_EVENT = "@dataclass\nclass OldEvent:\n    number: int\n\n"
 MIGRATED_NODE = WITH_PAID.replace("self.events", "self.history").replace(
     "class Ledger:\n    def __init__(self) -> None:\n",
@@ -198,7 +199,7 @@ def test_a_node_advises_how_to_seal_a_stored_base(site_of, module_of):  # noqa: 
         ledger.add(old.Event(1))
 
     refusal = site.node("n1", WITH_PAID)
-    assert "annotate this attribute with a copy of the old class" in refusal
+    assert ADVICE in refusal
     assert site.node("n1", MIGRATED_NODE) is None
     with liferaft.connect(new.Ledger, site.address, timeout=DEADLINE) as ledger:
         ledger.add(new.Paid(2, 5))
@@ -214,6 +215,7 @@ def test_a_worker_advises_how_to_seal_a_stored_base(site_of, module_of):  # noqa
 
     refusal = site.refusal_of_worker(WITH_PAID)
     assert "`def events_to_v2(events: OLD) -> list[Event | Paid]`" in refusal
+    assert ADVICE in site.refusal_of_worker(SEALED)
     with site.worker(MIGRATED_ACTOR):
         ledger = liferaft.Actors(new.Ledger, cluster=client)["a"]
         ledger.add(new.Paid(2, 5))

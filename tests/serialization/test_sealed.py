@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 
 import msgspec
@@ -204,6 +204,13 @@ def test_all_uses_of_a_base_share_a_node_of_the_graph():
     graph = graph_of(ValueCodec(tuple[Lone, Lone], mode=Mode.STATE).converter)
 
     assert {"[0]": 1, "[1]": 1} == graph[0]["tuple"].parts
+
+
+def test_a_class_with_the_name_of_a_member_gets_a_tag_of_its_own():
+    other = make_dataclass("Only", [("count", int)])
+    hint = list[Lone | other]
+
+    assert [Only(1), other(2)] == ValueCodec(hint).decode(encoded(hint, [Only(1), other(2)]))
 
 
 def test_a_wrong_field_of_a_member_is_named():

@@ -24,12 +24,15 @@ class Correction(enum.Enum):
     """The sender refuses a record whose hook would change an array."""
     EXCEPTION_SUBCLASS = enum.auto()
     """A declared exception names the subclass that was raised."""
+    SEALING_ADVICE = enum.auto()
+    """The refusal of a subclass names `sealed`. A command may catch it, and store its text."""
 
 
 _LEVELS: Final = {
     Correction.EXACT_MEMBER: EXACT_VALUES_LEVEL,
     Correction.EQUAL_ARRAYS: EXACT_VALUES_LEVEL,
     Correction.EXCEPTION_SUBCLASS: EVERYDAY_LEVEL,
+    Correction.SEALING_ADVICE: EVERYDAY_LEVEL,
 }
 
 conditions: Final[list[Callable[[int], bool]]] = []

@@ -7,14 +7,18 @@ two nodes with the same code could decode an entry differently. It also has the 
 
 import inspect
 import sys
+from collections.abc import Iterable
 from typing import Any, Final, TypeVar
 
 from liferaft.errors import InterfaceError
+from liferaft.serialization.corrections import Correction, applies
+from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.records.classes import is_record
 
 ClassT = TypeVar("ClassT", bound=type)
 
 _MARK: Final = "__liferaft_sealed__"
+"""The attribute of a sealed class. It has the names of the members since their first use."""
 
 
 def sealed(cls: ClassT) -> ClassT:
@@ -32,7 +36,7 @@ def sealed(cls: ClassT) -> ClassT:
             f"{cls.__name__} cannot be sealed, because it is generic, an exception, a tuple or a"
             " dict: remove @liferaft.sealed, and name its subclasses where you use it"
         )
-    setattr(cls, _MARK, True)
+    setattr(cls, _MARK, set())
     return cls
 
 
@@ -44,6 +48,22 @@ def is_sealed(cls: object) -> bool:
 def members_of_sealed(base: Any) -> list[type]:
     """Return the classes that a sealed class stands for, or an empty list for any other hint."""
     return _family_of(base) if is_sealed(base) else []
+
+
+def settled_members(base: type) -> list[type]:
+    """Return the members for a new codec; raises `UnsupportedType` if an earlier one has others.
+
+    A state could otherwise store a subclass that the interface of the same process refuses.
+    """
+    members = _family_of(base)
+    names = {each.__name__ for each in members}
+    first: set[str] = vars(base)[_MARK]
+    if late := sorted(first and names - first):
+        raise UnsupportedType(f"{late[0]} is defined too late, because {membership_rule(base)}")
+    if not members:
+        raise UnsupportedType(membership_rule(base))
+    first.update(names)
+    return members
 
 
 def _family_of(base: type) -> list[type]:
@@ -82,4 +102,18 @@ def sealing_advice(*classes: type) -> str:
         for cls in dict.fromkeys(classes)
         if inspect.isabstract(cls) or any(map(is_record, _family_of(cls)))
     )
-    return names and f". To pass subclasses as values, put @liferaft.sealed on {names}"
+    if not names or not applies(Correction.SEALING_ADVICE):
+        return ""
+    return f". To pass subclasses as values, put @liferaft.sealed on {names}"
+
+
+def upgrade_advice(stored: Iterable[type]) -> str:
+    """Return the advice for old data that do not fit, if a stored class has a sealed base."""
+    bases = {base.__name__ for cls in stored for base in cls.__mro__ if is_sealed(base)}
+    names = " or ".join(sorted(bases))
+    return names and (
+        f"If you have removed or renamed a subclass of {names}, restore it. If you have just sealed"
+        " that class, the old values need a copy of it with another name and no decorator, and its"
+        " pending timers, messages and jobs must finish first; see Unions in"
+        " docs/reference/state.md"
+    )
