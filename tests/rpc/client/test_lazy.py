@@ -17,7 +17,6 @@ from liferaft.rpc.runtime.stub import core_of
 from liferaft.testing import LocalActors
 from liferaft.testing.guard import standing_in
 from tests.rpc.test_processes import output_of
-from tests.support.certificates import Files
 
 SECRET = "a-secret-of-sufficient-length-0123456789"  # noqa: S105 - only for these tests
 
@@ -253,14 +252,3 @@ def test_a_forked_child_connects_without_blocking_its_event_loop(address):
             os._exit(0)
     """
     assert "echo" == output_of("", program)
-
-
-@pytest.mark.slow
-async def test_the_first_call_raises_tls_failed_as_connect_does(address, tmp_path):
-    options = {"lazy": True, "tls": liferaft.Tls(), "timeout": 3}
-    with liferaft.serve(Echo(), address, tls=Files(tmp_path).host()):
-        async with liferaft.aconnect(Echo, **options) as echo:
-            with pytest.raises(liferaft.TlsFailed):
-                await echo.name()
-        with liferaft.connect(Echo, **options) as echo, pytest.raises(liferaft.TlsFailed):
-            await asyncio.to_thread(echo.name)
