@@ -305,8 +305,27 @@ class WithWrappedField(pydantic.BaseModel):
     [(Feed, Mode.JSON), (Wrapped, Mode.RESPONSE), (WithWrappedField, Mode.RESPONSE)],
 )
 def test_pydantic_must_not_write_a_subclass_as_its_base(hint, mode):
-    with pytest.raises(UnsupportedType, match="each subclass of the sealed Event as its base"):
+    with pytest.raises(UnsupportedType, match="a subclass of the sealed Event as its base"):
         JsonCodec(hint, mode=mode)
+
+
+def test_a_secret_may_hold_a_subclass():
+    class Vault(pydantic.BaseModel):
+        event: pydantic.Secret[Event]
+
+    vault = Vault(event=Paid(number=1, cents=2))
+
+    assert vault == ValueCodec(Vault).decode(encoded(Vault, vault, Mode.CALL))
+
+
+@liferaft.sealed
+@dataclass
+class Chain:
+    rest: "Chain | None"
+
+
+def test_a_second_subclass_does_not_lower_the_allowed_depth():
+    assert ValueCodec(Chain).may_be_deeper_when_stored
 
 
 def test_a_serializer_must_not_get_the_secret_of_a_subclass():

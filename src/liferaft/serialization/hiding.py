@@ -143,7 +143,7 @@ def check_writable(*hints: Any) -> None:
     """Raise `UnsupportedType` if pydantic, which runs all serializers, could reveal a secret."""
     if any(map(reaches_secret, hints)):
         raise UnsupportedType(_MAY_REVEAL)
-    check_no_sealed("Move the serializer to the subclasses, or name them in a union", *hints)
+    check_no_sealed("Return a model that has only the values to show", *hints)
 
 
 def check_no_sealed(advice: str, *hints: Any) -> None:
@@ -152,7 +152,7 @@ def check_no_sealed(advice: str, *hints: Any) -> None:
     pydantic would use the fields of the base, and so also show one that a subclass hides.
     """
     for base in (each for hint in hints for each in _reached_by(hint) if is_sealed(each)):
-        text = f"pydantic would write each subclass of the sealed {base.__name__} as its base"
+        text = f"pydantic could write a subclass of the sealed {base.__name__} as its base"
         raise UnsupportedType(f"{text}. {advice}")
 
 

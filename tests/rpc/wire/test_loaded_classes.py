@@ -291,6 +291,10 @@ def test_a_future_raises_a_subclass_that_is_false() -> None:
         future.result()
 
 
+def test_a_declared_class_with_a_length_stays_the_same_class() -> None:
+    assert Empty is type(transfer(Empty(), declaring(Empty)))
+
+
 def test_a_forged_original_cannot_set_a_special_attribute() -> None:
     notes = msgspec.Raw(encode(["\x1b[2J"]))
 
