@@ -42,7 +42,7 @@ LOWER_BOUNDS = (
     _bound("recipes/queue.py", "KEY_SECONDS: Final", "24 * 3600.0", 60),
     _bound("replicated/sessions.py", "SESSION_IDLE_MAX: Final", "3600.0", 60),
     _bound("rpc/protocol/incoming.py", "sessions_max: int", "10_000", 100),
-    _bound("rpc/protocol/incoming.py", "session_idle_max: float", "600.0", 60),
+    _bound("rpc/protocol/incoming.py", "session_idle_max: Duration", "600.0", 60),
     _bound("rpc/server/lines.py", "ENDED_MAX: Final", "4 * LINES_MAX", 8),
 )
 
