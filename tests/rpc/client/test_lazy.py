@@ -17,6 +17,7 @@ from liferaft.rpc.runtime.stub import core_of
 from liferaft.testing import LocalActors
 from liferaft.testing.guard import standing_in
 from tests.rpc.test_processes import output_of
+from tests.support.certificates import Files
 
 SECRET = "a-secret-of-sufficient-length-0123456789"  # noqa: S105 - only for these tests
 
@@ -85,6 +86,27 @@ def test_each_call_raises_the_refusal_that_connect_raises(address, error, served
                 with pytest.raises(error) as lazy:
                     echo.name()
                 assert str(eager.value) in str(lazy.value)
+
+
+@pytest.mark.slow
+def test_a_call_raises_tls_failed_only_until_a_server_has_accepted_the_stub(address, tmp_path):
+    ours, theirs = Files(tmp_path / "ours"), Files(tmp_path / "theirs")
+
+    def error_of_call(echo):
+        """Return the class of the error, once the stub has seen the wrong certificate."""
+        while True:
+            with pytest.raises(liferaft.LiferaftError) as caught, liferaft.deadline(0.1):
+                echo.name()
+            if isinstance(caught.value, liferaft.Unreachable) and "TLS" in str(caught.value):
+                return caught.type
+
+    with liferaft.connect(Echo, address, lazy=True, tls=ours.caller()) as echo:
+        with liferaft.serve(Echo(), address, tls=theirs.host()):
+            assert liferaft.TlsFailed is error_of_call(echo)
+        with liferaft.serve(Echo(), address, tls=ours.host()), liferaft.deadline(30):
+            assert "echo" == echo.name()
+        with liferaft.serve(Echo(), address, tls=theirs.host()):
+            assert liferaft.Unreachable is error_of_call(echo)
 
 
 def test_it_has_the_configured_credentials(address, monkeypatch):
