@@ -8,6 +8,7 @@ replay must keep the old results. So the leader follows with an entry that raise
 (`cluster.upgrades.coordinator`), and the state machine reads only that field.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 FIRST_LEVEL: Final = 1
@@ -35,3 +36,14 @@ names the subclass of a declared exception."""
 
 LEVEL: Final = EVERYDAY_LEVEL
 """The level of this program. Raise it if older programs would misunderstand a new feature."""
+
+conditions: Final[list[Callable[[int], bool]]] = []
+"""Each must hold for the rules of a level. `replicated.object_api` adds that of the log."""
+
+
+def is_in_force(level: int) -> bool:
+    """Return whether the running code has the rules of a level, for the layers below `replicated`.
+
+    That is false only in a replicated class whose log has not reached the level.
+    """
+    return all(holds(level) for holds in conditions)

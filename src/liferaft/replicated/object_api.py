@@ -25,13 +25,12 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, TypeVarTuple
 import msgspec
 
 from liferaft.errors import UsageError
-from liferaft.levels import EVERYDAY_LEVEL, LEVEL, STRICT_LEVEL
+from liferaft.levels import LEVEL, STRICT_LEVEL, conditions
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.wakeups import Wakeups, named_keys
 from liferaft.rpc.context import replica
 from liferaft.rpc.schema.decorators import QUERY
-from liferaft.serialization import corrections
-from liferaft.system.durations import Duration, conditions, seconds_of
+from liferaft.system.durations import Duration, seconds_of
 
 if TYPE_CHECKING:
     from liferaft.cluster.blobs.memory import BlobMemory
@@ -245,8 +244,7 @@ def has_rules_of(level: int) -> bool:
     return context is None or context.rules >= level
 
 
-corrections.conditions.append(has_rules_of)
-conditions.append(lambda: has_rules_of(EVERYDAY_LEVEL))
+conditions.append(has_rules_of)
 
 
 def shows_tracebacks() -> bool:

@@ -7,12 +7,12 @@ them uses `without`.
 """
 
 import enum
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-from liferaft.levels import EVERYDAY_LEVEL, EXACT_VALUES_LEVEL
+from liferaft.levels import EVERYDAY_LEVEL, EXACT_VALUES_LEVEL, is_in_force
 
 
 class Correction(enum.Enum):
@@ -35,16 +35,12 @@ _LEVELS: Final = {
     Correction.SEALING_ADVICE: EVERYDAY_LEVEL,
 }
 
-conditions: Final[list[Callable[[int], bool]]] = []
-"""Each must hold for the level of a correction. `replicated.object_api` adds that of the log."""
-
 _suspended: Final = ContextVar[tuple[Correction, ...]]("liferaft_suspended", default=())
 
 
 def applies(correction: Correction) -> bool:
     """Return whether a correction applies to the value that is being encoded."""
-    level = _LEVELS[correction]
-    return correction not in _suspended.get() and all(holds(level) for holds in conditions)
+    return correction not in _suspended.get() and is_in_force(_LEVELS[correction])
 
 
 @contextmanager

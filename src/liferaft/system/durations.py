@@ -4,16 +4,14 @@ A public function converts its duration with `seconds_of`, usually by way of the
 checks it. All other code, each frame and each log entry has only seconds.
 """
 
-from collections.abc import Callable
 from datetime import timedelta
-from typing import Final, TypeAlias, TypeVar
+from typing import TypeAlias, TypeVar
+
+from liferaft.levels import EVERYDAY_LEVEL, is_in_force
 
 OtherT = TypeVar("OtherT")
 
 Duration: TypeAlias = float | timedelta
-
-conditions: Final[list[Callable[[], bool]]] = []
-"""Each must hold for a conversion. `replicated.object_api` adds that of the log."""
 
 
 def seconds_of(duration: timedelta | OtherT) -> float | OtherT:
@@ -22,6 +20,6 @@ def seconds_of(duration: timedelta | OtherT) -> float | OtherT:
     A command below `EVERYDAY_LEVEL` gets its `timedelta` back too. The caller then refuses it as
     older releases did, so a replay has the old result whichever function the command has called.
     """
-    if isinstance(duration, timedelta) and all(holds() for holds in conditions):
+    if isinstance(duration, timedelta) and is_in_force(EVERYDAY_LEVEL):
         return duration.total_seconds()
     return duration  # type: ignore[return-value]  # a `timedelta` only in such a command
