@@ -4,6 +4,8 @@ import codeop
 import dataclasses
 import io
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 from typing import Protocol
 
@@ -12,8 +14,10 @@ import pytest
 import liferaft
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
+from tests.cli.harness import DEADLINE
 from tests.rpc.modules import module_of
 from tests.rpc.schema.test_plain_classes import PUMP
+from tests.support.running import running
 
 
 @dataclasses.dataclass
@@ -208,10 +212,38 @@ def test_the_commands_use_a_class_without_annotations(
 def test_call_reads_a_stream_from_standard_input(
     address: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"1\n2\n3\n")))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xef\xbb\xbf1\r\n\n2\n3\n \n")))
 
     assert 0 == say("call", address, "todo.total", "-", "--factor", "2")
     assert "12\n" == capsys.readouterr().out
+
+
+@pytest.mark.parametrize("line", [b"[2,]", b'"two"', b"two", b'"\xff"', b"[" * 3000])
+def test_a_bad_line_is_numbered_and_leaves_the_outcome_unknown(line, address, capsys, monkeypatch):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"1\n\n2\n" + line + b"\n3\n")))
+
+    assert ExitStatus.UNKNOWN == say("call", address, "todo.total", "-")
+    printed = capsys.readouterr()
+    assert "" == printed.out
+    assert "total, argument 1, line 4: " in printed.err
+    assert "total may have used the earlier lines" in printed.err
+
+
+class Head:
+    def first(self, numbers: Iterator[int]) -> int:
+        return next(numbers)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_call_ends_with_its_method_although_the_input_stays_open():
+    with liferaft.serve(Head(), "127.0.0.1:0") as server:
+        command = [sys.executable, "-m", "liferaft", "call", server.address, "first", "-"]
+        with running(*command, stdin=subprocess.PIPE) as process:
+            print(7, file=process.stdin, flush=True)
+
+            assert 0 == process.wait(DEADLINE)
+            assert "7\n" == process.stdout.read()
 
 
 @pytest.mark.parametrize(
@@ -220,7 +252,8 @@ def test_call_reads_a_stream_from_standard_input(
         (("todo.ad", "x"), ExitStatus.USAGE, "did you mean add?"),
         (("todo.add",), ExitStatus.USAGE, "add() missing a required argument: 'text'"),
         (("todo.add", "7"), ExitStatus.USAGE, "add, argument 1: Expected `str`, got `int`"),
-        (("todo.add", "x", "high"), ExitStatus.USAGE, "'high' is not JSON"),
+        (("todo.add", "x", "high"), ExitStatus.USAGE, "argument 2: Expected `int`, got `str`"),
+        (("todo.total", "-", "--numbers", "-"), ExitStatus.USAGE, "multiple values"),
         (("todo.add", "x", "--colour", "1"), ExitStatus.USAGE, "add has no parameter 'colour'"),
         (("todo.add", "x", "1", "2"), ExitStatus.USAGE, "takes 2 positional arguments"),
         (("todo.add", "--text"), ExitStatus.USAGE, "--text needs a value"),

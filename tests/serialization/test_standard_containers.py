@@ -6,7 +6,7 @@ from typing import Any
 import pydantic
 import pytest
 
-from liferaft.cli.remote import read_json
+from liferaft.cli.json_input import read_json
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.state.digest import encoded_state
 from liferaft.replicated.state.encoding import state_of

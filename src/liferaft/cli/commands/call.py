@@ -1,21 +1,23 @@
 """`liferaft call`: call a method of an object, with arguments in JSON."""
 
 import asyncio
+import io
 import sys
-from collections.abc import AsyncIterator, Sequence
-from typing import Annotated, Any
+from collections.abc import AsyncIterator, Iterator, Sequence
+from typing import Annotated, Any, BinaryIO, cast
 
 from cyclopts import Parameter
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.json_input import read_json, read_lines
 from liferaft.cli.remote import (
     ACTOR_STORE,
     RemoteObject,
     RemoteServer,
     annotation_of,
+    check_arguments,
     is_stream,
-    read_json,
 )
 from liferaft.cli.values import Typed
 from liferaft.errors import (
@@ -23,10 +25,12 @@ from liferaft.errors import (
     InvalidArgument,
     LiferaftError,
     NoSuchObject,
+    OutcomeUnknown,
     RemoteError,
 )
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.context.reads import Reads
+from liferaft.rpc.runtime.threads import CallThread, ThreadIterator
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.schema.members import VARIABLE_KINDS
 from liferaft.rpc.schema.stream_types import StreamType
@@ -57,8 +61,9 @@ def call(
         Method name: Todo.add, or only add if the server has one object.
     arguments
         Arguments as JSON, by position or by name (--priority 2). A string needs no quotes unless it
-        is valid JSON itself. For a stream, write - and pass its items on standard input, one JSON
-        value on each line.
+        is valid JSON itself, or looks like JSON and the parameter is not a `str`. Bytes are Base64
+        in double quotes. For a stream, write - and pass its items on standard input, one JSON value
+        on each line.
     reads
         How to read a replicated object.
     """
@@ -73,6 +78,7 @@ async def _call(
         remote, name, arguments = await _find(server, path, arguments)
         method = remote.method(name)
         positional, named = read_arguments(method, arguments, typed)
+        check_arguments(method, positional, named)
         try:
             # A stream may run for as long as the user wants, so it gets no deadline.
             if method.has_streams:
@@ -80,6 +86,14 @@ async def _call(
             else:
                 with deadline(server.timeout):
                     await _print(remote.call(name, positional, named))
+        except InvalidArgument as error:
+            if not method.argument_items:
+                raise
+            # The method runs while its input is still being read.
+            raise OutcomeUnknown(
+                f"{error}. The upload was cancelled, but {name} may have used the earlier lines:"
+                " check its effect before you repeat them"
+            ) from error
         # `main` has an exit status for each of these. A broken pipe comes from our own output.
         except (LiferaftError, BrokenPipeError):
             raise
@@ -188,12 +202,12 @@ def _read(text: str, hint: Any, where: str) -> Any:
         return read_json(text, hint, where)
     if text != "-":
         raise InvalidArgument(f"{where} is a stream: write - and pass its items on standard input")
-    return _lines(hint, where)
-
-
-async def _lines(hint: Any, where: str) -> AsyncIterator[Any]:
     stream = StreamType.of(hint)
     assert stream is not None
     # While the input waits, the loop must keep the connection alive and print the results.
-    while line := await asyncio.to_thread(sys.stdin.buffer.readline):
-        yield read_json(line, stream.item, where)
+    return ThreadIterator(_items(stream.item, where), CallThread.new("liferaft-input"))
+
+
+def _items(hint: Any, where: str) -> Iterator[Any]:
+    # Python aborts if it closes `sys.stdin` at the exit while a thread still waits for a line.
+    yield from read_lines(cast("io.TextIOWrapper[BinaryIO]", sys.stdin).detach(), hint, where)

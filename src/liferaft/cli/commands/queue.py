@@ -10,9 +10,9 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.dead_letters import All, LetterId, check_choice, report_count
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.guarded_command import Runner
+from liferaft.cli.json_input import as_json
 from liferaft.cli.output import Json, details, local_time, print_data, report, shortened, table
 from liferaft.cli.values import Typed, Value, read_value
-from liferaft.errors import BadInput
 from liferaft.recipes.helpers.jobs import JOB_VARIABLE, AsyncJobs, Jobs, Task, refuse_own_job
 from liferaft.recipes.job_json import CHECKED_MARK
 from liferaft.recipes.queue import Counts, Job, JobQueue, State
@@ -45,7 +45,8 @@ def put(
     name
         Name of the queue.
     value
-        The job as JSON; other text becomes a string. By default it is read from standard input.
+        The job as JSON. Other text becomes a string, unless it looks like mistyped JSON. By default
+        the job is read from standard input.
     priority
         Jobs with a higher priority are taken first.
     delay
@@ -59,21 +60,7 @@ def put(
     backoff
         Seconds between the first failure and the next attempt. The pause doubles each time.
     """
-    try:
-        # A byte order mark, as PowerShell 5 writes it, would turn the JSON into a string.
-        text = read_value(value, typed).decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        raise BadInput(
-            f"the job is not UTF-8 text: {error}. Nothing was added: encode it, for example with"
-            " base64"
-        ) from None
-    try:
-        # `Raw` checks the JSON, and keeps its text. Decoding it could round a number.
-        job = bytes(msgspec.json.decode(text, type=msgspec.Raw))
-    except RecursionError:
-        raise BadInput("the job's JSON is nested too deeply. Nothing was added") from None
-    except ValueError:
-        job = msgspec.json.encode(text)
+    job = as_json(read_value(value, typed), "the job")
     stub = connection.client().connect(JobQueue, JobQueue.__name__)
     try:
         job_id, is_added = stub.put(
