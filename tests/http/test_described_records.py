@@ -1,6 +1,7 @@
 """Records in a client that has only their description, as `liferaft http` and the dashboard do."""
 
 import contextlib
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass, make_dataclass
 from pathlib import PurePosixPath
@@ -324,3 +325,25 @@ def test_the_openapi_document_tells_classes_of_one_name_apart_by_their_modules()
         schemas = gateway.openapi()["components"]["schemas"]
 
     assert ["name"] == schemas["users.Summary"]["required"]
+
+
+@dataclass
+class Bounds:
+    least: float = 0.5
+    most: float = math.inf
+    both: tuple[float, float] = (0.0, math.nan)
+    unit: str | None = None
+
+
+class Scale:
+    def most(self, bounds: Bounds) -> str:
+        return str(bounds.most)
+
+
+async def test_openapi_shows_no_default_that_a_request_cannot_have():
+    with gateway_for(Scale, is_described=False) as gateway:
+        fields = gateway.openapi()["components"]["schemas"]["Bounds"]["properties"]
+        assert "inf" == await post(gateway, "Scale/most", {"bounds": {}})
+
+    defaults = {name: each["default"] for name, each in fields.items() if "default" in each}
+    assert {"least": 0.5, "unit": None} == defaults
