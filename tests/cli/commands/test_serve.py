@@ -170,9 +170,15 @@ def test_a_command_does_not_send_the_token_of_the_cluster_to_a_registered_server
 
 
 def test_a_server_does_not_take_the_address_of_a_node_by_default(up: Up) -> None:
-    up.env["LIFERAFT_PEERS"] = f"n1={up.address}"
+    up.env |= {"LIFERAFT_PEERS": f"n1={up.address}", "LIFERAFT_LISTEN": up.address}
     with up.start(*LIFERAFT, "serve", "model:model", "--json") as server:
         assert up.address != json.loads(line_of(server))["address"]
+
+
+def test_a_server_listens_where_its_file_says(up, tmp_path, socket_path):
+    (tmp_path / "server.toml").write_text(f'listen = "unix:{socket_path}"')
+    with up.start(*LIFERAFT, "serve", "model:model", "--config=server.toml", "--json") as server:
+        assert f"unix:{socket_path}" == json.loads(line_of(server))["address"]
 
 
 @pytest.mark.parametrize(

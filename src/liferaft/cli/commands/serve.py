@@ -74,9 +74,10 @@ def serve(
         The class, as module:Class. You can also pass module:name to name an existing object, or a
         function that returns the object. Modules are also found in the current directory.
     listen
-        Address to listen on. By default it is the first configured address, or else
-        127.0.0.1:7401, so that clients find the server without being given an address. With
-        --register, or if that address belongs to a node, the default is a free port of 127.0.0.1.
+        Address to listen on; by default the setting `listen`, unless the settings have `peers`.
+        Otherwise it is the first configured address, or else 127.0.0.1:7401, so that clients find
+        the server without being given an address. With --register, or if that address belongs to a
+        node, the server takes a free port of 127.0.0.1 instead.
     register
         Register the server under this name in the cluster at --address, so that clients reach it at
         the address name:NAME. Several servers can share a name. On a secured cluster, this needs
@@ -97,6 +98,12 @@ def serve(
         Lowest level of log messages on stderr. It overrides the level that your own code
         configures. If neither sets a level, it is warning.
     """
+    file = find_config(connection.config)
+    given = {"tokens": tokens or None}
+    settings = read_sources(file, given, dict.fromkeys(("tokens", "listen", "peers"), str))
+    # Settings with peers are those of a node, which listens at that address itself.
+    if not listen and "peers" not in settings:
+        listen = settings.get("listen", "")
     if advertise and not (register and listen):
         raise ConfigurationError("--advertise needs --register, and --listen such as 0.0.0.0:7600")
     if reload:
@@ -115,8 +122,7 @@ def serve(
         return asyncio.run(supervisor.run())
     request = StopRequest(is_supervised=supervised)
     raise_limit()
-    file = find_config(connection.config)
-    tokens = read_sources(file, {"tokens": tokens or None}, {"tokens": str}).get("tokens", "")
+    tokens = settings.get("tokens", "")
     # The user's code may change the current directory.
     configured = connection.configured()
     pinned = connection.pinned()
