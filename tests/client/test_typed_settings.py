@@ -127,3 +127,27 @@ def test_the_documented_variables_and_unrelated_ones_are_harmless(monkeypatch):
     for name in documented | {"TEST_PROFILE", "FIRST_SEED", "AGE_COUNTS", "VERSION", "HOME"}:
         monkeypatch.setenv(f"LIFERAFT_{name}", "x")
     assert {} == read_settings(None)
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ('[cluster]\naddress = "127.0.0.1:1"', r"\[cluster\] is a table"),
+        ('address = ""', "address is empty"),
+        ("address = []", "address is empty"),
+        ("[peers]", "peers is empty"),
+    ],
+)
+def test_a_client_with_a_faulty_file_does_not_choose_the_default_cluster(text, message):
+    Path("prod.toml").write_text(text)
+    with pytest.raises(ConfigurationError, match=message):
+        liferaft.Client(config="prod.toml")
+
+
+@pytest.mark.parametrize(
+    "words", ["node --tokens", "serve a:B --listen", "call m --address", "kv get k --config"]
+)
+def test_an_empty_option_is_refused(words, socket_path, monkeypatch, capsys):
+    monkeypatch.setenv("LIFERAFT_ADDRESS", f"unix:{socket_path}")
+    assert 2 == run([*words.split(), ""])
+    assert f"{words.partition('--')[2]} is empty in the command line" in capsys.readouterr().err

@@ -62,7 +62,17 @@ def test_the_command_line_overrides_the_other_sources_even_with_a_default_value(
     [
         ('pears = "n1=a:1"', "unknown setting 'pears' in .*node.toml: did you mean peers"),
         ('wait_max = "long"', "wait_max is 'long' in .*node.toml: Expected `float"),
-        ('profile = "moon"', "profile is 'moon'"),
+        ('profile = "moon"', "profile is 'moon' in .*: write one of default, lan, wan"),
+        ('token = "secret"', "unknown setting 'token' in .*: save the token .* token_file$"),
+        ('[peers]\nn2.example = "a:1"', "n2 is a table inside .* a name with a dot in quotes"),
+        ('[tls]\ncertificate = "n1.crt"', r"\[tls\] is a table in .*node.toml"),
+        ('[[tls]]\ncertificate = "n1.crt"', r"\[tls\] is a table"),
+        ('tls.certificate = "n1.crt"', r"\[tls\] is a table"),
+        ('[server]\nid = "n1"', r"\[server\] is a table"),
+        *[
+            (f'{name} = ""', f"{name} is empty in .*node.toml")
+            for name in ("tokens", "tls_certificate", "tls_authority", "listen", "cluster")
+        ],
         ('data = ""', "data is empty"),
         ("wait_max = 1\nwait-max = 2", "sets wait_max twice"),
         ("id = n1", "node.toml is not a valid TOML file: .*line 1"),
@@ -75,6 +85,19 @@ def test_an_invalid_file_is_refused(file: Path, text: str | None, message: str) 
 
     with pytest.raises(ConfigurationError, match=message):
         read_settings(file)
+
+
+def test_a_file_in_utf_16_is_refused_with_the_remedy(file):
+    file.write_text('id = "n1"', encoding="utf-16")
+
+    with pytest.raises(ConfigurationError, match="Save it as UTF-8"):
+        read_settings(file)
+
+
+def test_a_harmless_setting_may_be_empty(file):
+    file.write_text('replaces = ""\nhttp_listen = ""')
+
+    assert {"replaces": "", "http_listen": ""} == read_settings(file)
 
 
 def test_a_setting_after_the_table_of_peers_is_not_taken_for_a_node(file: Path) -> None:

@@ -177,8 +177,30 @@ PATHS: Final = (
 )
 """The settings that are paths. In a configuration file, they are relative to its directory."""
 
+_NEVER_EMPTY: Final = (
+    "address",
+    "peers",
+    "cluster",
+    "config",
+    "data",
+    "listen",
+    "tokens",
+    "tls_certificate",
+    "tls_authority",
+)
+"""The settings whose absence weakens access, or chooses another cluster or other data."""
+
 MEMORY: Final = ":memory:"
 """As the argument `data` of `liferaft.Node`, this text makes a node that stores nothing."""
+
+
+def refuse_empty(name: str, value: object, source: str) -> None:
+    """Raise `ConfigurationError` for an empty value, as an unset variable leaves it."""
+    if name in _NEVER_EMPTY and value == "":
+        raise ConfigurationError(
+            f"{name} is empty in {source}, perhaps because a variable was not set. Nothing was"
+            " executed. Give it a value, or remove it if you want none or the default"
+        )
 
 
 def refuse_memory(data: str) -> None:
