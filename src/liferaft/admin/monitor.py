@@ -206,6 +206,12 @@ class AsyncMonitor:
         return reports
 
 
+def answering_addresses(monitor: AsyncMonitor, found: ClusterStatus) -> list[str]:
+    """Return the addresses at which the members have answered for `found`, the last status."""
+    routes = monitor._routes()  # noqa: SLF001 - a method for this would be a public name
+    return [address for name, address in routes.items() if name in found.nodes]
+
+
 class QuoteFreeMonitor(AsyncMonitor):
     """A monitor whose results quote no stored data, even if its client has the role admin."""
 

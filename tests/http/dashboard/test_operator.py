@@ -2,9 +2,10 @@
 
 import json
 import re
+import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -79,11 +80,17 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield address
 
 
+@contextmanager
+def dashboard_of(address: str, *options: str) -> Iterator[str]:
+    command = [*LIFERAFT, "dashboard", address, "--listen=127.0.0.1:0", "--json", "--allow-changes"]
+    with running(*command, *options) as dashboard:
+        yield json.loads(line_of(dashboard))["url"]
+
+
 @pytest.fixture(scope="module")
 def url(address: str) -> Iterator[str]:
-    options = [address, "--listen=127.0.0.1:0", "--json", "--show-data", "--allow-changes"]
-    with running(*LIFERAFT, "dashboard", *options) as dashboard:
-        yield json.loads(line_of(dashboard))["url"]
+    with dashboard_of(address, "--show-data") as url:
+        yield url
 
 
 @pytest.fixture(scope="module")
@@ -126,6 +133,15 @@ def expect_refusal(page: Page, text: str) -> None:
 def confirm(page: Page) -> None:
     button(page, "Confirm").click()
     expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+def fail_jobs(jobs: Jobs, count: int, error: str = "refused") -> list[int]:
+    ids = []
+    for _ in range(count):
+        ids.append(jobs.put("hello", attempts=1))
+        with suppress(OSError), jobs.take():
+            raise OSError(error)
+    return ids
 
 
 def test_the_page_outlives_a_restart_of_its_web_server(page: Page, address: str) -> None:
@@ -344,6 +360,59 @@ def test_each_dead_letter_and_each_whole_text_of_actors_can_be_read(
     attributes = page.get_by_label("Table of the attributes")
     attributes.get_by_role("button", name="Show all 3,073 characters").click()
     expect(attributes).to_contain_text("the end!")
+
+
+@pytest.fixture(scope="module")
+def five_nodes(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> Iterator[tuple[str, str, subprocess.Popen[str]]]:
+    """Yield a dashboard that was given only n1, the addresses of all nodes, and n1's process."""
+    folder = tmp_path_factory.mktemp("five")
+    peers = {f"n{number}": each for number, each in enumerate(free_addresses(5), 1)}
+    listed = ",".join(f"{name}={each}" for name, each in peers.items())
+    command = [*LIFERAFT, "node", f"--peers={listed}"]
+    addresses = ",".join(peers.values())
+    with ExitStack() as stack:
+        processes = [
+            stack.enter_context(running(*command, f"--id={name}", f"--data={name}", cwd=folder))
+            for name in peers
+        ]
+        url = stack.enter_context(dashboard_of(peers["n1"], "--show-data"))
+        assert wait_until(lambda: liferaft.status(addresses).health == "healthy")
+        yield url, addresses, processes[0]
+
+
+def test_changes_and_states_outlive_the_only_node_that_the_dashboard_was_given(
+    page: Page, five_nodes: tuple[str, str, subprocess.Popen[str]]
+) -> None:
+    url, addresses, first = five_nodes
+    dialog = page.get_by_role("dialog")
+    with Jobs("mail", cluster=addresses) as jobs:
+        fail_jobs(jobs, 1)
+    with closing(liferaft.Actors(Mailer, cluster=addresses)) as mailers:
+        with liferaft.Worker([Mailer], cluster=addresses):
+            mailers["ann"].keep("kept")
+    page.goto(url)
+    expect(page.get_by_role("region", name="Health")).to_contain_text("5 of 5")
+
+    first.kill()
+
+    expect(page.get_by_role("region", name="Health")).to_contain_text("n1: unreachable")
+    button(page, "Remove n1").click()
+    confirm(page)
+    page.get_by_role("link", name="Objects", exact=True).click()
+    page.get_by_role("button", name=re.compile("^JobQueue")).click()
+    expect(page.locator(".tree")).to_contain_text("_last_id 1")
+    button(page, "Call JobQueue.quota").click()
+    button(page, "Confirm").click()
+    expect(dialog.get_by_role("status")).to_contain_text("limit_bytes")
+    button(page, "Close").click()
+    page.get_by_role("link", name="Actors", exact=True).click()
+    button(page, "ann").click()
+    expect(page.get_by_label("Table of the attributes")).to_contain_text("kept")
+    page.goto(page.url.replace("#actors", "#queues?name=mail"))
+    button(page, "Drop dead letter 1 of mail").click()
+    confirm(page)
 
 
 @pytest.fixture(scope="module")

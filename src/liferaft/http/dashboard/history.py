@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from liferaft.admin.health import ClusterStatus
-from liferaft.admin.monitor import AsyncMonitor, QuoteFreeMonitor
+from liferaft.admin.monitor import AsyncMonitor, QuoteFreeMonitor, answering_addresses
 from liferaft.client.client import Client
 from liferaft.cluster.status.report import NodeEvent, NodeStatus, Problem
 from liferaft.errors import LiferaftError
@@ -82,6 +82,9 @@ class History:
         """Add a moment each second until this is cancelled.
 
         Without `shows_data`, problems and events quote no stored key, value or error.
+
+        This also sets `client.address` to the members that answer, so that the dashboard's other
+        requests outlive the nodes whose addresses it was given.
         """
         loop = asyncio.get_running_loop()
         monitor_class = AsyncMonitor if shows_data else QuoteFreeMonitor
@@ -93,6 +96,7 @@ class History:
                 except LiferaftError as error:
                     problem = Problem("client_refused", text=str(error))
                     status = ClusterStatus("unavailable", [problem])
+                client.address = ",".join(answering_addresses(monitor, status)) or client.address
                 self.add(status, time.time())
                 await asyncio.sleep(began + INTERVAL - loop.time())
 
