@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
+from typing import Protocol
 
 import pytest
 from playwright.sync_api import Locator, Page, Route, expect
@@ -32,10 +33,25 @@ from typing import Literal
 class Options:
     dry_run: bool = False
 
+@dataclass
+class Order:
+    buyer: str
+    goods: list[str]
+
 class Shop:
     def __init__(self) -> None:
         self.note: str = "n" * 400 + "the end"
         self.wipes: int = 0
+        self.carts: dict[str, list[str]] = {}
+        self.orders: list[Order] = []
+
+    def fill(self) -> None:
+        self.carts = {f"user{number}": [f"tea{number}"] for number in range(60)}
+        self.orders = [Order(f"buyer{number}", [f"milk{number}"]) for number in range(3)]
+
+    def delete_first(self) -> None:
+        del self.carts[next(iter(self.carts))]
+        del self.orders[0]
 
     def add(self, name: str, size: Literal["1", "2"], tag: str | None, count: int | str) -> dict:
         return {"given": repr([name, size, tag, count]), "sums": [2**53 + 1, 1.0], "none": []}
@@ -56,6 +72,11 @@ uvicorn.run(app, port=int(sys.argv[2]), log_level="error")
 """
 
 LONG = "long " * 60 + "the end"
+
+
+class Shop(Protocol):
+    def fill(self) -> None: ...
+    def delete_first(self) -> None: ...
 
 
 class Mailer:
@@ -113,6 +134,14 @@ def mailers(address: str) -> Iterator[liferaft.Actors[Mailer]]:
         with liferaft.Worker([Mailer], cluster=address):
             yield mailers
         mailers.delete_all()
+
+
+@pytest.fixture
+def shop(address: str) -> Iterator[Shop]:
+    shop = liferaft.connect(Shop, address, name="Shop")
+    shop.fill()
+    yield shop
+    liferaft.close(shop)
 
 
 def show(page: Page, url: str, view: str) -> None:
@@ -413,6 +442,37 @@ def test_changes_and_states_outlive_the_only_node_that_the_dashboard_was_given(
     page.goto(page.url.replace("#actors", "#queues?name=mail"))
     button(page, "Drop dead letter 1 of mail").click()
     confirm(page)
+
+
+def test_a_row_of_the_state_never_opens_to_the_data_of_another(
+    page: Page, url: str, shop: Shop
+) -> None:
+    tree = page.locator(".tree")
+    changes = tree.get_by_role("alert").filter(has_text="The state has changed")
+
+    def open_rows(*labels: str) -> None:
+        for label in labels:
+            tree.locator("summary").get_by_text(label, exact=True).click()
+
+    show(page, url, "Objects")
+    page.get_by_role("button", name=re.compile("^Shop")).click()
+    open_rows("orders", "0", "carts")
+    expect(tree).to_contain_text("user0")
+    expect(tree).to_contain_text("buyer0")
+
+    shop.delete_first()
+
+    open_rows("user0", "goods")
+    button(tree, "Show more of 60").click()
+    expect(changes).to_have_count(3)
+    expect(tree).not_to_contain_text(re.compile("tea1|milk1|user51"))
+
+    button(page, "Read again").click()
+    open_rows("carts", "user1")
+    button(tree, "Show more of 59").click()
+    expect(tree).to_contain_text("'tea1'")
+    expect(tree).to_contain_text("user51")
+    expect(changes).to_have_count(0)
 
 
 @pytest.fixture(scope="module")

@@ -67,16 +67,16 @@ export async function request(path) {
 
 /**
  * Read a path unless it is null, and again every two seconds if `repeats`. The last data stays
- * after an error. `readWall` is the time at which it arrived.
+ * after an error. `readWall` is the time at which it arrived. `get` reads the path once.
  */
-export function useData(path, repeats = true) {
+export function useData(path, repeats = true, get = request) {
   const [state, setState] = useState({});
   useEffect(() => {
     if (path === null) return setState({});
     let timer, isCurrent = true;
     const read = async () => {
       try {
-        const data = await request(path);
+        const data = await get(path);
         if (isCurrent) setState({ path, data, readWall: Date.now() / 1000 });
       } catch (error) {
         if (isCurrent) setState((old) => ({ ...(old.path === path && old), path, error }));

@@ -1,7 +1,7 @@
 // The hosted objects: their methods with calls, errors and time, and their state as a tree.
 
 import { useContext, useState } from "preact/hooks";
-import { useData } from "./api.js";
+import { request, useData } from "./api.js";
 import * as parts from "./parts.js";
 
 const { Card, ChangeButton, duration, Failure, html, NONE, number, Permissions, quoted } = parts;
@@ -120,7 +120,8 @@ function State({ name }) {
       ${showData
         ? html`
           <div class="tree">
-            <${Page} key=${reads} name=${name} path=${[]} start=${0} />
+            <${Page} key=${reads} name=${name} path=${[]} start=${0}
+              anchors=${[]} />
           </div>
         `
         : html`<p class="empty">Start the dashboard with <code>--show-data</code> to see the state.</p>`}
@@ -128,27 +129,61 @@ function State({ name }) {
   `;
 }
 
+const CHANGED = "the state has changed since these rows were read. Click “Read again”";
+
+/**
+ * Read a page of the state. A node finds a value by positions, which shift when an earlier key or
+ * element is deleted. So afterwards this checks the `anchors`: the rows that lead to the page, from
+ * the outermost on. Each is an `index` into the `items` that were read from a `source`.
+ */
+async function readState(source, anchors) {
+  const page = await request(source);
+  const fresh = await Promise.all(anchors.map((anchor) => request(anchor.source)));
+  let isInUnnamed = false;
+  for (const [level, { items, index, isNamed }] of anchors.entries()) {
+    const now = fresh[level].items;
+    const isSame = (item, at) => item.label === now[at]?.label && item.text === now[at].text;
+    // A key identifies its value. An element of a list is known only by what it has shown.
+    const isKept = isNamed ? items[index].label === now[index]?.label : isSame(items[index], index);
+    if (!isKept || (isInUnnamed && !items.every(isSame))) throw new Error(CHANGED);
+    isInUnnamed ||= !isNamed;
+  }
+  return page;
+}
+
 /** The children of one value from the position `start` on, and a button for the next page. */
-function Page({ name, path, start }) {
-  const { data, error, readWall } = useData(
-    `state?${new URLSearchParams({ object: name, path, start })}`,
-    false,
-  );
+function Page({ name, path, start, anchors, previous = [] }) {
+  const source = `state?${new URLSearchParams({ object: name, path, start })}`;
+  const read = () => readState(source, [...anchors, ...previous]);
+  const { data, error, readWall } = useData(source, false, read);
   const [hasMore, setMore] = useState(false);
   if (!data) {
     return error ? html`<${Failure} error=${error} />` : html`<p class="muted">Reading…</p>`;
   }
-  const next = start + data.items.length;
+  const { items } = data;
+  const anchor = (index) => {
+    const { label } = items[index];
+    // Keys that are records all have the name of their class as their label.
+    const isUnique = items.filter((item) => item.label === label).length === 1;
+    return { source, items, index, isNamed: isUnique && label !== `${start + index}` };
+  };
+  const next = start + items.length;
   const age = duration(Math.round(Date.now() / 1000 - readWall));
   const note = `Read at ${parts.clock(readWall)}, ${age} ago. It does not update by itself, ` +
     "but each part is read when you open it.";
   return html`
     ${path.length === 0 && start === 0 && html`<p class="muted read">${note}</p>`}
-    ${data.items.map((item, index) =>
-      html`<${Item} name=${name} path=${[...path, start + index]} item=${item} />`
+    ${items.map((item, index) =>
+      html`
+        <${Item} name=${name} path=${[...path, start + index]} item=${item}
+          anchors=${[...anchors, anchor(index)]} />
+      `
     )}
     ${hasMore
-      ? html`<${Page} name=${name} path=${path} start=${next} />`
+      ? html`
+        <${Page} name=${name} path=${path} start=${next} anchors=${anchors}
+          previous=${[anchor(items.length - 1)]} />
+      `
       : next < data.size && html`
         <button type="button" onClick=${() => setMore(true)}>Show more of ${number(
           data.size,
@@ -157,15 +192,16 @@ function Page({ name, path, start }) {
   `;
 }
 
-function Item({ name, path, item }) {
+function Item({ name, path, item, anchors }) {
   const [isOpen, setOpen] = useState(false);
   const line = html`<b>${parts.exact(item.label)}</b> <span class=${
     item.size ? "muted" : ""
   }>${item.text}</span>`;
+  const page = html`<${Page} name=${name} path=${path} start=${0} anchors=${anchors} />`;
   return !item.size ? html`<div class="leaf">${line}</div>` : html`
     <details onToggle=${(event) => setOpen(event.target.open)}>
       <summary>${line}</summary>
-      <div>${isOpen && html`<${Page} name=${name} path=${path} start=${0} />`}</div>
+      <div>${isOpen && page}</div>
     </details>
   `;
 }
