@@ -475,6 +475,39 @@ def test_a_row_of_the_state_never_opens_to_the_data_of_another(
     expect(changes).to_have_count(0)
 
 
+def test_a_double_click_or_a_held_key_confirms_once(page: Page, url: str) -> None:
+    sent: list[str] = []
+    page.route("**/api/call/**", lambda route: (sent.append("call"), route.fulfill(body="7")))
+    page.route("**/api/changes/*", lambda route: (sent.append("add"), route.fulfill(status=409)))
+    dialog = page.get_by_role("dialog")
+
+    def confirm_twice(outcome: Locator) -> None:
+        """Let the answer arrive between the two clicks, and between the repetitions of the key."""
+        button(dialog, "Confirm").click()
+        expect(outcome).to_be_visible()
+        for name in ("Confirm", "Close"):
+            button(dialog, name).hover()
+            page.mouse.down(click_count=2)
+            page.mouse.up(click_count=2)
+            expect(outcome).to_be_visible()
+        dialog.get_by_role("textbox").first.focus()
+        for _ in range(2):
+            page.keyboard.down("Enter")
+            expect(outcome).to_be_visible()
+        page.keyboard.up("Enter")
+        button(dialog, "Close").click()
+
+    page.goto(url)
+    button(page, "Add a node").click()
+    confirm_twice(dialog.get_by_role("alert"))
+    page.get_by_role("link", name="Objects", exact=True).click()
+    page.get_by_role("button", name=re.compile("^Shop")).click()
+    button(page, "Call Shop.wipe").click()
+    confirm_twice(dialog.get_by_role("status"))
+
+    assert ["add", "add", "call", "call"] == sent  # one for the clicks, and one for the key
+
+
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Provisioned]:
     with ExitStack() as stack:

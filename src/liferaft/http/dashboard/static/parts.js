@@ -231,6 +231,14 @@ export function ChangeDialog({ change, onClose }) {
   const [state, setState] = useState({ error: change.error });
   useEffect(() => dialog.current.showModal(), []);
 
+  // A quick change has ended before the second click of a double click, or before a held key
+  // repeats. That click can also hit another button, because the dialog has just opened or grown.
+  const ignoreRepeated = (event) => {
+    const isClick = event.detail > 1 && event.target.closest("button");
+    if (!isClick && !(event.repeat && event.key === "Enter")) return;
+    event.preventDefault();
+    event.stopPropagation();
+  };
   const submit = async (event) => {
     event.preventDefault();
     setState({ isRunning: true });
@@ -250,7 +258,8 @@ export function ChangeDialog({ change, onClose }) {
     return html`<label>${label}<input value=${values[name] ?? ""} onInput=${onInput} /></label>`;
   };
   return html`
-    <dialog ref=${dialog} onClose=${onClose} aria-labelledby="change-title">
+    <dialog ref=${dialog} onClose=${onClose} aria-labelledby="change-title"
+      onClickCapture=${ignoreRepeated} onKeyDownCapture=${ignoreRepeated}>
       <form onSubmit=${submit}>
         <h2 id="change-title">${change.title}</h2>
         <p>${change.text}</p>
