@@ -20,7 +20,16 @@ from tests.cli.recipes import LIFERAFT
 from tests.http.test_gateway import client_of
 from tests.support.running import running
 
-READS = ("stream", "status", "history", "objects", "state", "recipes/keys", "recipes/actor")
+READS = (
+    "dead-ids/jobs",
+    "stream",
+    "status",
+    "history",
+    "objects",
+    "state",
+    "recipes/keys",
+    "recipes/actor",
+)
 CHANGES = ("changes/transfer", "changes/release", "changes/delete-actor", "call/KeyValue/put")
 
 

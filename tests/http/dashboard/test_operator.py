@@ -164,6 +164,13 @@ def confirm(page: Page) -> None:
     expect(page.get_by_role("dialog")).to_have_count(0)
 
 
+def expect_report(page: Page, text: str) -> None:
+    button(page, "Confirm").click()
+    expect(page.get_by_role("dialog").get_by_role("status")).to_have_text(text)
+    expect(button(page, "Confirm")).to_be_disabled()
+    button(page, "Close").click()
+
+
 def fail_jobs(jobs: Jobs, count: int, error: str = "refused") -> list[int]:
     ids = []
     for _ in range(count):
@@ -364,8 +371,9 @@ def test_each_dead_letter_of_a_queue_can_be_read_retried_and_dropped(
         button(page, f"Retry dead letter {ids[52]} of mail").click()
         jobs.drop_dead(ids[52])
         expect_refusal(page, "there is no such dead letter")
+        expect(button(page, "Drop all dead letters of mail")).to_have_text("Drop all 50")
         button(page, "Drop all dead letters of mail").click()
-        confirm(page)
+        expect_report(page, "Dropped 50 dead letters.")
         assert [] == list(jobs.dead_letters())
 
 
@@ -506,6 +514,57 @@ def test_a_double_click_or_a_held_key_confirms_once(page: Page, url: str) -> Non
     confirm_twice(dialog.get_by_role("status"))
 
     assert ["add", "add", "call", "call"] == sent  # one for the clicks, and one for the key
+
+
+@pytest.mark.parametrize(("verb", "count"), [("Drop", 2), ("Retry", 2), ("Drop", 520)])
+def test_a_change_of_all_dead_jobs_leaves_those_that_were_not_counted(
+    page: Page, url: str, address: str, verb: str, count: int
+) -> None:
+    name = f"{verb}{count}"
+    with Jobs(name, cluster=address) as jobs:
+        later = [jobs.put("taken before the others", attempts=1)]
+        with suppress(OSError), jobs.take():
+            counted = fail_jobs(jobs, count)
+            page.goto(url)
+            page.get_by_role("link", name=name, exact=True).click()
+            page.get_by_text(f"{verb} all {count}", exact=True).click()
+            expect(button(page, "Confirm")).to_be_enabled()
+            raise OSError("refused")
+        later += fail_jobs(jobs, 2)
+        jobs.drop_dead(counted.pop())
+
+        button(page, "Confirm").click()
+
+        assert wait_until(lambda: counted[-1] not in [each.id for each in jobs.dead_letters()])
+        expect(button(page, "Waiting…")).to_have_count(0)
+        assert later == [each.id for each in jobs.dead_letters()]
+        assert (counted if verb == "Retry" else []) == [each.id for each in jobs.jobs("ready")]
+        expect(page.get_by_role("dialog").get_by_role("status")).to_have_text(
+            re.compile(rf"^{verb[:4]}\w+ {count - 1} dead letters?\. The other 1 had been")
+        )
+        jobs.drop_dead()
+
+
+@pytest.mark.parametrize(("verb", "count"), [("Retry", 2), ("Drop", 520)])
+def test_a_change_of_all_dead_mail_leaves_that_which_was_not_counted(
+    page: Page, url: str, mailers: liferaft.Actors[Mailer], verb: str, count: int
+) -> None:
+    def fail(number: int) -> list[int]:
+        earlier = len(list(mailers.dead_letters()))
+        for _ in range(number):
+            liferaft.send(mailers["ann"].fail, "")
+        assert wait_until(lambda: len(list(mailers.dead_letters())) == earlier + number)
+        return [each.id for each in mailers.dead_letters()][earlier:]
+
+    fail(count)
+    show(page, url, "Actors")
+    page.get_by_text(f"{verb} all {count}", exact=True).click()
+    expect(button(page, "Confirm")).to_be_enabled()
+    later = fail(3)
+
+    expect_report(page, f"{'Dropped' if verb == 'Drop' else 'Retried'} {count} dead letters.")
+
+    assert later == [each.id for each in mailers.dead_letters() if each.id <= later[-1]]
 
 
 @pytest.fixture(scope="module")

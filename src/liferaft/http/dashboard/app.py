@@ -63,14 +63,14 @@ class _Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a request for a change.
 
     `name` is that of a node, a lock, a queue or a class of actors. `tokens` are those of the
-    holders that the operator has seen. `id` is that of a dead letter, or None for all.
+    holders that the operator has seen, and `ids` those of the dead letters.
     """
 
     name: str = ""
     address: str = ""
     replaces: str = ""
     key: str = ""
-    id: int | None = None
+    ids: list[int] = []
     tokens: set[int] = set()
 
 
@@ -118,6 +118,7 @@ class Dashboard:
                 Route("/objects", self._json(self._methods)),
                 Route("/state", self._json(self._state)),
                 Route("/recipes/{kind}", self._json(self._recipe)),
+                Route("/dead-ids/{kind}", self._json(self._dead_ids)),
                 Route("/changes/{kind}", self._json(self._change), methods=["POST"]),
                 Mount("/call", self._call),
             ],
@@ -282,10 +283,20 @@ class Dashboard:
                     return await objects.actor_letters(name, after)
         raise HTTPException(404)
 
+    async def _dead_ids(self, request: Request) -> object:
+        """Return the ids of all dead letters of a queue or a class, for a change of just these."""
+        _require(self._allow_changes, "--allow-changes")
+        name = request.query_params.get("name", "")
+        if request.path_params["kind"] == "mail":
+            return [each.id async for each in self._objects.actors(name).adead_letters()]
+        async with AsyncJobs(name, cluster=self._client) as jobs:
+            return [each.id async for each in jobs.dead_letters()]
+
     async def _change(self, request: Request) -> object:
         _require(self._allow_changes, "--allow-changes")
         change: _Change = JsonCodec(_Change).decode(await request.body() or b"{}")
-        match request.path_params["kind"]:
+        kind = request.path_params["kind"]
+        match kind:
             case "transfer":
                 await self._admin.transfer(change.name)
             case "snapshot":
@@ -299,16 +310,14 @@ class Dashboard:
             case "release":
                 is_released = await self._objects.release(change.name, change.tokens)
                 _check_found(is_released, "the named holder no longer has it")
-            case "retry-mail":
-                _check_letters(await self._objects.actors(change.name).aretry_dead(change.id))
-            case "drop-mail":
-                _check_letters(await self._objects.actors(change.name).adrop_dead(change.id))
-            case "retry-jobs":
-                async with AsyncJobs(change.name, cluster=self._client) as jobs:
-                    _check_letters(await jobs.retry_dead(change.id))
-            case "drop-jobs":
-                async with AsyncJobs(change.name, cluster=self._client) as jobs:
-                    _check_letters(await jobs.drop_dead(change.id))
+            case "retry-mail" | "drop-mail":
+                return await self._objects.remove_mail(
+                    change.name, change.ids, is_retried=kind == "retry-mail"
+                )
+            case "retry-jobs" | "drop-jobs":
+                return await self._objects.remove_jobs(
+                    change.name, change.ids, is_retried=kind == "retry-jobs"
+                )
             case "delete-actor":
                 deleted = await self._objects.actors(change.name).adelete(change.key)
                 _check_found(bool(deleted), "this actor no longer exists")
@@ -343,10 +352,6 @@ def _require(is_given: bool, option: str) -> None:
 def _check_found(is_found: bool, cause: str) -> None:
     if not is_found:
         raise HTTPException(409, f"nothing was changed, because {cause}")
-
-
-def _check_letters(count: int) -> None:
-    _check_found(count > 0, "there is no such dead letter. It was retried or dropped meanwhile")
 
 
 def _encoded(value: object, status: int = 200) -> Response:

@@ -223,13 +223,23 @@ const NO_ANSWER =
  * Asks whether to make a change. A change has a `title`, a `text`, the `path` to which it posts,
  * its input `fields` with their labels, and functions from their values to the `body` of the
  * request and to the equivalent `command`. A `difference` says how that command differs.
+ *
+ * A change can `run` its own requests instead, and return a report. If it must first find out what
+ * it concerns, `prepare` returns the properties that it lacks until then.
  */
-export function ChangeDialog({ change, onClose }) {
+export function ChangeDialog({ change: given, onClose }) {
   const dialog = useRef();
   const { confirm } = useContext(Permissions);
+  const [change, setChange] = useState(given);
   const [values, setValues] = useState(change.values ?? {});
   const [state, setState] = useState({ error: change.error });
-  useEffect(() => dialog.current.showModal(), []);
+  useEffect(() => {
+    dialog.current.showModal();
+    change.prepare?.().then(
+      (found) => setChange({ ...change, ...found, prepare: undefined }),
+      (error) => setState({ error }),
+    );
+  }, []);
 
   // A quick change has ended before the second click of a double click, or before a held key
   // repeats. That click can also hit another button, because the dialog has just opened or grown.
@@ -243,8 +253,9 @@ export function ChangeDialog({ change, onClose }) {
     event.preventDefault();
     setState({ isRunning: true });
     try {
-      const result = await requestText(change.path, change.body(values));
+      const result = await (change.run?.() ?? requestText(change.path, change.body(values)));
       if (change.showsResult) setState({ result: indented(result) || "The stream was empty." });
+      else if (change.run && result) setState({ report: result });
       else dialog.current?.close();
     } catch (failure) {
       const error = failure.status ? failure : new Error(NO_ANSWER);
@@ -268,11 +279,14 @@ export function ChangeDialog({ change, onClose }) {
         <${Command} text=${change.command(values)} />
         <${Failure} error=${state.error} />
         ${state.result && html`<pre role="status" tabindex="0">${state.result}</pre>`}
+        ${state.report && html`<p role="status"><b>${state.report}</b></p>`}
         <footer>
           <button type="button" autofocus=${!change.fields} onClick=${() => dialog.current.close()}>
-            ${state.result || state.error || state.isRunning ? "Close" : "Cancel"}
+            ${Object.values(state).some(Boolean) ? "Close" : "Cancel"}
           </button>
-          <button class="primary" disabled=${state.isRunning}>
+          <button class="primary" disabled=${Boolean(
+            state.isRunning || state.report || change.prepare,
+          )}>
             ${state.isRunning ? "Waiting…" : "Confirm"}
           </button>
         </footer>

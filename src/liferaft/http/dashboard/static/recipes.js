@@ -1,7 +1,7 @@
 // The contents of the recipes: locks, queues, schedules and keys.
 
 import { useContext, useState } from "preact/hooks";
-import { useData } from "./api.js";
+import { request, requestText, useData } from "./api.js";
 import * as parts from "./parts.js";
 
 const { ChangeButton, date, exact, html, NONE, number, Permissions, quoted } = parts;
@@ -34,7 +34,10 @@ export function LastError({ failed: { error, traceback } }) {
   `;
 }
 
-/** A card with one page of a list. `empty` and `example` are shown if the list has no rows. */
+/**
+ * A card with one page of a list. `empty` and `example` are shown if the list has no rows. `tools`
+ * is a function that gets the rows if they are the whole list.
+ */
 export function List({ title, kind, name = "", prefix = "", head, row, tools, empty, example }) {
   const [starts, setStarts] = useState([""]);
   const { data, error } = useData(
@@ -50,8 +53,9 @@ export function List({ title, kind, name = "", prefix = "", head, row, tools, em
       example && html`<${parts.Command} text=${example} />`
     }</div>`;
   };
+  const isWhole = data && starts.length === 1 && !data.next;
   return html`
-    <${parts.Card} title=${title} tools=${tools}>
+    <${parts.Card} title=${title} tools=${tools?.(isWhole ? data.rows : undefined)}>
       ${error?.status !== 404 && html`<${parts.Failure} error=${error} />`}
       ${content()}
       ${(starts.length > 1 || data?.next) && html`
@@ -127,42 +131,102 @@ const LETTERS = {
   actors: { noun: "mail", path: "mail", list: "actor-letters" },
   queue: { noun: "job", path: "jobs", list: "dead-letters" },
 };
+const VERBS = { Retry: "Retried", Drop: "Dropped" };
+
+/** The dead letters of one request. The dashboard sends a queue's commands for them at once. */
+const LETTERS_PER_REQUEST = 500;
 
 /** The `count` dead letters of a class or a queue. `group` is a key of `LETTERS`. */
 export function DeadLetters({ group, name, count, head, cells }) {
   const { allowChanges } = useContext(Permissions);
-  const buttons = (id) =>
-    ["Retry", "Drop"].map((verb) => {
-      const label = id ? verb : `${verb} all ${number(count)}`;
-      return html`<${ChangeButton} label=${label} change=${letterChange(verb, group, name, id)} />`;
-    });
-  const row = (letter) =>
-    html`
+  const buttons = (suffix, changeOf) =>
+    Object.keys(VERBS).map((verb) =>
+      html`<${ChangeButton} label=${verb + suffix} change=${changeOf({ verb, group, name })} />`
+    );
+  const row = (letter) => {
+    const changes = buttons("", (action) => changeOfOne(action, letter.id));
+    return html`
       <tr key=${letter.id}>
-        ${cells(letter)}${allowChanges && html`<td class="number">${buttons(letter.id)}</td>`}
+        ${cells(letter)}${allowChanges && html`<td class="number">${changes}</td>`}
       </tr>
     `;
+  };
+  const tools = (all) => {
+    const ids = all?.map((letter) => letter.id);
+    const total = ids?.length ?? count;
+    return total > 0 && buttons(` all ${number(total)}`, (action) => changeOfAll(action, ids));
+  };
   return html`
     <${List} key=${name} title="Dead letters of ${exact(name)}" kind=${LETTERS[group].list}
       name=${name} head=${[...head, ...allowChanges ? ["#Change"] : []]} row=${row}
-      tools=${count > 0 && buttons()} empty="There are none." />
+      tools=${tools} empty="There are none." />
   `;
 }
 
-/** Return the change for one dead letter, or without `id` for all. */
-function letterChange(verb, group, name, id) {
-  const action = verb.toLowerCase();
-  const { noun, path } = LETTERS[group];
-  const words = `${group} ${action}`;
+function changeOfOne(action, id) {
+  const { verb, group, name } = action;
   return {
-    title: `${verb} ${id ? `dead letter ${id}` : "all dead letters"} of ${exact(name)}`,
-    text: action === "retry"
-      ? `The ${noun} runs again, and can repeat its effects outside of the cluster.`
-      : `The ${noun} never runs. This cannot be undone.`,
-    path: `changes/${action}-${path}`,
-    body: () => JSON.stringify({ name, id }),
-    command: () => id ? command(words, name, `${id}`) : command(`${words} --all`, name),
+    title: `${verb} dead letter ${id} of ${exact(name)}`,
+    text: consequence(action, "The"),
+    run: async () => {
+      await changeLetters(action, [id]);
+    },
+    command: () => command(`${group} ${verb.toLowerCase()}`, name, `${id}`),
   };
+}
+
+/** Return the change for the dead letters that are `shown`, or else for those that it counts. */
+function changeOfAll(action, shown) {
+  const { verb, group, name } = action;
+  const counted = (ids) => ({
+    text: `${verb} ${letters(ids.length)}, and none that fails from now on. ` +
+      consequence(action, "Each"),
+    run: async () => {
+      const count = await changeLetters(action, ids);
+      const rest = ids.length - count;
+      const gone = rest ? ` The other ${number(rest)} had been retried or dropped meanwhile.` : "";
+      return `${VERBS[verb]} ${letters(count)}.${gone}`;
+    },
+  });
+  const path = `dead-ids/${LETTERS[group].path}?${new URLSearchParams({ name })}`;
+  return {
+    title: `${verb} all dead letters of ${exact(name)}`,
+    ...shown ? counted(shown) : { text: "Counting…", prepare: () => request(path).then(counted) },
+    difference: `From a terminal, you can ${verb.toLowerCase()} all that exist at that time`,
+    command: () => command(`${group} ${verb.toLowerCase()} --all`, name),
+  };
+}
+
+function consequence({ verb, group }, article) {
+  const subject = `${article} ${LETTERS[group].noun}`;
+  return verb === "Retry"
+    ? `${subject} runs again, and can repeat its effects outside of the cluster.`
+    : `${subject} is deleted without running. This cannot be undone.`;
+}
+
+function letters(count) {
+  return `${number(count)} dead letter${count === 1 ? "" : "s"}`;
+}
+
+/** Retry or drop the dead letters with these ids, and return how many still existed. */
+async function changeLetters({ verb, group, name }, ids) {
+  const path = `changes/${verb.toLowerCase()}-${LETTERS[group].path}`;
+  let count = 0;
+  for (let start = 0; start < ids.length; start += LETTERS_PER_REQUEST) {
+    const body = JSON.stringify({ name, ids: ids.slice(start, start + LETTERS_PER_REQUEST) });
+    try {
+      count += Number(await requestText(path, body));
+    } catch (error) {
+      // Several commands have run, so an error's "Nothing was executed" is about only one of them.
+      const done = `${VERBS[verb]} at least ${number(count)} of ${letters(ids.length)}`;
+      if (ids.length > 1) error.message = `${done}. Then a command failed: ${error.message}`;
+      throw error;
+    }
+  }
+  if (count > 0) return count;
+  const text = "nothing was changed, because there is no such dead letter. It was retried or " +
+    "dropped meanwhile";
+  throw Object.assign(new Error(text), { status: 409 });
 }
 
 function FailedJobs({ name }) {
@@ -231,7 +295,7 @@ export function Queues({ name }) {
     return html`
       <${List} key=${name} title="Queue ${exact(name)}" kind="queues" name=${name}
         row=${queue} head=${head}
-        tools=${html`<a href="#queues">All queues</a>`} />
+        tools=${() => html`<a href="#queues">All queues</a>`} />
       <${FailedJobs} name=${name} />
     `;
   }
