@@ -29,6 +29,8 @@ SHOP = """
 from dataclasses import dataclass
 from typing import Literal
 
+import liferaft
+
 @dataclass
 class Options:
     dry_run: bool = False
@@ -48,6 +50,10 @@ class Shop:
     def fill(self) -> None:
         self.carts = {f"user{number}": [f"tea{number}"] for number in range(60)}
         self.orders = [Order(f"buyer{number}", [f"milk{number}"]) for number in range(3)]
+
+    @liferaft.raises(ValueError)
+    def pay(self, error: str) -> None:
+        raise (ValueError if error == "ValueError" else KeyError)("card <b id=injected>")
 
     def delete_first(self) -> None:
         del self.carts[next(iter(self.carts))]
@@ -565,6 +571,27 @@ def test_a_change_of_all_dead_mail_leaves_that_which_was_not_counted(
     expect_report(page, f"{'Dropped' if verb == 'Drop' else 'Retried'} {count} dead letters.")
 
     assert later == [each.id for each in mailers.dead_letters() if each.id <= later[-1]]
+
+
+def test_a_method_that_raises_is_said_to_have_run_and_its_error_needs_show_data(
+    page: Page, url: str, address: str
+) -> None:
+    alert = page.get_by_role("dialog").get_by_role("alert")
+    with dashboard_of(address) as hiding:
+        for each in (url, hiding):
+            show(page, each, "Objects")
+            page.get_by_role("button", name=re.compile("^Shop")).click()
+            for error in ("KeyError", "ValueError"):
+                button(page, "Call Shop.pay").click()
+                page.get_by_label("error", exact=True).fill(error)
+                with page.expect_response("**/api/call/**") as answer:
+                    button(page, "Confirm").click()
+
+                expect(alert).to_contain_text("The method ran, and raised an exception")
+                shown = f"{error}: '?card <b id=injected>" if each == url else "--show-data"
+                expect(alert).to_contain_text(re.compile(shown))
+                assert (each == url) == ("card" in answer.value.text())
+                button(page, "Close").click()
 
 
 @pytest.fixture(scope="module")

@@ -4,6 +4,7 @@ The dashboard is a client of the cluster. It uses `liferaft.AsyncMonitor` for th
 `liferaft.AsyncAdmin` for the state and for changes. It needs `liferaft[http]`.
 
     app        Dashboard: the Starlette app, its JSON under /api, and its permissions
+    calls      the gateway for the operator's calls, and the texts of their errors
     history    asks the nodes once a second, computes rates, and keeps one hour
     objects    the hosted objects: their methods, and the contents of the recipes
     texts      shortens long stored texts, and finds the whole of one
