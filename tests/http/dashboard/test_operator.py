@@ -594,6 +594,24 @@ def test_a_method_that_raises_is_said_to_have_run_and_its_error_needs_show_data(
                 button(page, "Close").click()
 
 
+def test_a_list_whose_last_page_is_emptied_shows_the_page_before(
+    page: Page, url: str, address: str
+) -> None:
+    rows = page.get_by_label("Table: Dead letters").locator("tbody tr")
+    with Jobs("paged", cluster=address) as jobs:
+        last = fail_jobs(jobs, 51)[-1]
+        page.goto(url)
+        page.get_by_role("link", name="paged", exact=True).click()
+        button(page, "Next").click()
+
+        button(page, f"Drop dead letter {last} of paged").click()
+        confirm(page)
+
+        expect(rows).to_have_count(50)
+        expect(button(page, "Next")).to_have_count(0)
+        jobs.drop_dead()
+
+
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Provisioned]:
     with ExitStack() as stack:

@@ -1,6 +1,6 @@
 // The contents of the recipes: locks, queues, schedules and keys.
 
-import { useContext, useState } from "preact/hooks";
+import { useContext, useEffect, useState } from "preact/hooks";
 import { request, requestText, useData } from "./api.js";
 import * as parts from "./parts.js";
 
@@ -36,16 +36,23 @@ export function LastError({ failed: { error, traceback } }) {
 
 /**
  * A card with one page of a list. `empty` and `example` are shown if the list has no rows. `tools`
- * is a function that gets the rows if they are the whole list.
+ * is a function that gets the rows if they are the whole list. If the list `isFiltered`, any of its
+ * pages can be empty, and `empty` speaks only of that page.
  */
-export function List({ title, kind, name = "", prefix = "", head, row, tools, empty, example }) {
+export function List({ title, kind, name = "", prefix = "", isFiltered, ...view }) {
+  const { head, row, tools, empty, example } = view;
   const [starts, setStarts] = useState([""]);
   const { data, error } = useData(
     `recipes/${kind}?${new URLSearchParams({ name, prefix, after: starts.at(-1) })}`,
   );
+  // The last page has lost its rows, but the earlier ones may still have theirs.
+  const isPastEnd = starts.length > 1 && data?.rows.length === 0 && !isFiltered;
+  useEffect(() => {
+    if (isPastEnd) setStarts(starts.slice(0, -1));
+  }, [isPastEnd, starts]);
   const content = () => {
     if (error?.status === 404) return NOT_HOSTED;
-    if (!data) return !error && html`<p class="empty">Reading…</p>`;
+    if (!data || isPastEnd) return !error && html`<p class="empty">Reading…</p>`;
     if (data.rows.length) {
       return html`<${parts.Table} label="Table: ${title}" head=${head}>${data.rows.map(row)}<//>`;
     }
@@ -248,7 +255,7 @@ function FailedJobs({ name }) {
     <${DeadLetters} group="queue" name=${name} count=${queues?.rows[0].dead} head=${head}
       cells=${cells} />
     <${List} key=${name} title="Failed jobs of ${exact(name)} that will run again"
-      kind="retried-jobs" name=${name} head=${head} row=${row}
+      kind="retried-jobs" isFiltered name=${name} head=${head} row=${row}
       empty="There are none on this page of the delayed jobs." />
   `;
 }
