@@ -27,6 +27,7 @@ pytestmark = IN_CHROMIUM
 
 SHOP = """
 from dataclasses import dataclass
+from decimal import Decimal
 from typing import Literal
 
 import liferaft
@@ -44,6 +45,7 @@ class Shop:
     def __init__(self) -> None:
         self.note: str = "n" * 400 + "the end"
         self.wipes: int = 0
+        self.rate: Decimal = Decimal("1" * 300)
         self.carts: dict[str, list[str]] = {}
         self.orders: list[Order] = []
 
@@ -93,7 +95,7 @@ class Mailer:
         self.text = text
 
     def fail(self, text: str) -> None:
-        raise OSError("refused")
+        raise OSError(text * 5000 if len(text) == 1 else "refused")
 
 
 @pytest.fixture(scope="module")
@@ -610,6 +612,34 @@ def test_a_list_whose_last_page_is_emptied_shows_the_page_before(
         expect(rows).to_have_count(50)
         expect(button(page, "Next")).to_have_count(0)
         jobs.drop_dead()
+
+
+def test_each_text_that_the_cluster_has_cut_is_marked(
+    page: Page, url: str, address: str, mailers: liferaft.Actors[Mailer]
+) -> None:
+    rows = page.get_by_label("Table: Dead letters").locator("tbody tr")
+
+    def expect_cuts() -> None:
+        expect(rows.first).to_contain_text("cut Only the first 1,000 characters are stored.")
+        expect(rows.first).to_contain_text("cut Only the last 4,000 characters are stored.")
+        expect(rows.nth(1).locator("mark")).to_have_count(0)
+
+    liferaft.send(mailers["ann"].fail, "\N{BOMB}")
+    liferaft.send(mailers["ann"].fail, "")
+    assert wait_until(lambda: len(list(mailers.dead_letters())) == 2)
+    with Jobs("long", cluster=address) as jobs:
+        fail_jobs(jobs, 1, "\N{BOMB}" * 5000)
+        fail_jobs(jobs, 1, "x" * 900)
+        show(page, url, "Queues")
+        page.get_by_role("link", name="long", exact=True).click()
+        expect_cuts()
+        jobs.drop_dead()
+    page.get_by_role("link", name="Actors", exact=True).click()
+    expect(page.get_by_role("heading", name="Dead letters of Mailer")).to_be_visible()
+    expect_cuts()
+    page.get_by_role("link", name="Objects", exact=True).click()
+    page.get_by_role("button", name=re.compile("^Shop")).click()
+    expect(page.locator(".leaf", has_text="rate")).to_contain_text("111...")
 
 
 @pytest.fixture(scope="module")

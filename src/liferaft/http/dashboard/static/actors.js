@@ -5,12 +5,13 @@ import { useData } from "./api.js";
 import * as parts from "./parts.js";
 import {
   command,
+  CUTS,
   DeadLetters,
-  HIDDEN_ERROR,
   LastError,
   List,
   NOT_HOSTED,
   stored,
+  storedError,
 } from "./recipes.js";
 
 const { Card, ChangeButton, date, duration, exact, html, marked, NONE, number, Table } = parts;
@@ -255,7 +256,7 @@ function Actor({ name, actorKey: key }) {
       <tr>
         <th scope="row" class="wide"><code>${each.method}(${stored(each.arguments)})</code></th>
         <td>${date(each.due_wall)}</td>
-        <td class="wide">${each.error === "" ? NONE : stored(each.error, HIDDEN_ERROR)}</td>
+        <td class="wide">${each.error === "" ? NONE : storedError(each.error, CUTS.mail)}</td>
       </tr>
     `;
   const table = (label, head, rows) =>

@@ -8,7 +8,7 @@ const { ChangeButton, date, exact, html, NONE, number, Permissions, quoted } = p
 
 const HIDDEN = html`<span class="muted" title="Start the dashboard with --show-data">hidden</span>`;
 
-export const HIDDEN_ERROR = html`
+const HIDDEN_ERROR = html`
   <span class="muted">hidden: start the dashboard with <code>--show-data</code></span>
 `;
 
@@ -22,12 +22,42 @@ export function stored(text, hidden = HIDDEN) {
   return text == null ? hidden : html`<${parts.Stored} text=${text} />`;
 }
 
-export function LastError({ failed: { error, traceback } }) {
+/**
+ * The numbers of characters at which the cluster cuts a text; see docs/reference/limits.md. It
+ * stores no sign of a cut, so a text of exactly such a length counts as cut.
+ */
+export const CUTS = {
+  job: [1000],
+  jobWithoutTraceback: [100, 1000],
+  mail: [1000, 2000],
+  run: [200],
+  traceback: [4000],
+};
+
+function cutNote(text, cuts, part) {
+  // JavaScript counts some characters twice, unless it iterates.
+  const length = typeof text === "string" ? [...text].length : text?.length;
+  // Many whole errors are as short as the cut of a full quota.
+  const [sign, condition] = length === 100 ? ["may be cut", " while the quota is full"] : ["cut"];
+  return cuts.includes(length) && html`
+    <div class="muted">
+      <mark>${sign}</mark> Only the ${part} ${number(length)} characters are stored${condition}.
+    </div>
+  `;
+}
+
+/** Return a stored error, with a note if it has the length of one of the `cuts`. */
+export function storedError(text, cuts) {
+  return html`${stored(text, HIDDEN_ERROR)} ${cutNote(text, cuts, "first")}`;
+}
+
+export function LastError({ failed: { error, traceback }, cuts = CUTS.mail }) {
   const { showData } = useContext(Permissions);
   return html`
-    ${showData ? stored(error) : HIDDEN_ERROR} ${traceback && html`
+    ${showData ? storedError(error, cuts) : HIDDEN_ERROR} ${traceback && html`
       <details class="traceback">
         <summary>Traceback</summary>
+        ${cutNote(traceback, CUTS.traceback, "last")}
         <pre>${traceback}</pre>
       </details>
     `}
@@ -246,7 +276,7 @@ function FailedJobs({ name }) {
       <td class="number">${job.attempts}</td>
       <td class="wide"><code>${stored(job.body)}</code></td>
       <td class="wide">
-        <${LastError} failed=${job} />
+        <${LastError} failed=${job} cuts=${job.traceback ? CUTS.job : CUTS.jobWithoutTraceback} />
       </td>
     `;
   const row = (job) => html`<tr key=${job.id}>${cells(job)}</tr>`;
@@ -279,7 +309,7 @@ export function Queues({ name }) {
     if (is_skipped) return html`<mark>skipped</mark> ${result.replace("skipped: ", "")}`;
     if (result === "ok") return "✓ ok";
     if (result === "") return "no result yet";
-    return html`<mark class="bad">✕ failed</mark> ${stored(result, HIDDEN_ERROR)}`;
+    return html`<mark class="bad">✕ failed</mark> ${storedError(result, CUTS.run)}`;
   };
   const schedule = (each) =>
     html`
