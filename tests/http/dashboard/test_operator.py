@@ -14,7 +14,7 @@ from playwright.sync_api import Locator, Page, Route, expect
 
 import liferaft
 from liferaft.node.local_cluster import free_addresses
-from liferaft.recipes import Jobs, Store
+from liferaft.recipes import Jobs, KeyValue, Store
 from liferaft.recipes.coordination import Coordination
 from tests.cli.provisioned import Provisioned, get
 from tests.cli.recipes import LIFERAFT, line_of
@@ -131,6 +131,7 @@ def shared_page() -> Iterator[Page]:
 
 @pytest.fixture
 def page(shared_page: Page) -> Iterator[Page]:
+    shared_page.set_viewport_size({"width": 1280, "height": 800})
     yield shared_page
     shared_page.unroute_all(behavior="ignoreErrors")
     shared_page.goto("about:blank")
@@ -407,6 +408,49 @@ def test_each_dead_letter_and_each_whole_text_of_actors_can_be_read(
     expect(attributes).to_contain_text("the end!")
 
 
+def test_a_phone_shows_the_error_and_the_buttons_of_a_dead_letter(
+    page: Page, url: str, address: str, mailers: liferaft.Actors[Mailer]
+) -> None:
+    liferaft.send(mailers["ann"].fail, "")
+    page.set_viewport_size({"width": 360, "height": 800})
+    with Jobs("phone", cluster=address) as jobs:
+        fail_jobs(jobs, 1)
+        page.goto(url)
+        for name in ("phone", "Mailer"):
+            page.get_by_role("link", name="Overview", exact=True).click()
+            page.get_by_role("link", name=name, exact=True).click()
+
+            expect(page.get_by_label(f"Table: Dead letters of {name}")).to_contain_text("refused")
+            assert [] == hidden_sideways(page)
+        jobs.drop_dead()
+
+
+def test_objects_opens_on_the_class_of_the_user(page: Page, url: str) -> None:
+    show(page, url, "Objects")
+
+    expect(page.get_by_role("heading", name="Methods of")).to_have_text("Methods of Shop")
+
+
+def test_bytes_that_are_no_text_look_like_no_text(page: Page, url: str, address: str) -> None:
+    shown = {
+        rb"b'bin\xff'": "b\"b'bin\\\\xff'\"",
+        rb"bin\xff": r"bin\xff",
+        b"bin\xff": r"b'bin\xff'",
+    }
+    store = liferaft.connect(KeyValue, address, name="KeyValue")
+    for key in shown:
+        store.put(key, key)
+    show(page, url, "Keys")
+
+    page.get_by_label("Keys that begin with").fill("b")
+
+    expect(page.get_by_role("rowheader")).to_have_text(list(shown.values()))
+    expect(page.locator("td code")).to_have_text(list(shown.values()))
+    for key in shown:
+        store.delete(key)
+    liferaft.close(store)
+
+
 @pytest.fixture(scope="module")
 def five_nodes(
     tmp_path_factory: pytest.TempPathFactory,
@@ -427,6 +471,21 @@ def five_nodes(
         yield url, addresses, processes[0]
 
 
+def hidden_sideways(page: Page) -> list[str]:
+    """Return the names of the tables of which a part is visible only after scrolling sideways."""
+    script = "(all) => all.filter((e) => e.scrollWidth > e.clientWidth).map((e) => e.ariaLabel)"
+    return page.locator(".scroll").evaluate_all(script)
+
+
+def test_five_nodes_fit_on_the_screen_of_a_laptop(
+    page: Page, five_nodes: tuple[str, str, subprocess.Popen[str]]
+) -> None:
+    page.goto(five_nodes[0])
+
+    expect(page.get_by_role("row", name="Versions")).to_contain_text("Python")
+    assert [] == hidden_sideways(page)
+
+
 def test_changes_and_states_outlive_the_only_node_that_the_dashboard_was_given(
     page: Page, five_nodes: tuple[str, str, subprocess.Popen[str]]
 ) -> None:
@@ -434,9 +493,9 @@ def test_changes_and_states_outlive_the_only_node_that_the_dashboard_was_given(
     dialog = page.get_by_role("dialog")
     with Jobs("mail", cluster=addresses) as jobs:
         fail_jobs(jobs, 1)
-    with closing(liferaft.Actors(Mailer, cluster=addresses)) as mailers:
-        with liferaft.Worker([Mailer], cluster=addresses):
-            mailers["ann"].keep("kept")
+    mailers = liferaft.Actors(Mailer, cluster=addresses)
+    with closing(mailers), liferaft.Worker([Mailer], cluster=addresses):
+        mailers["ann"].keep("kept")
     page.goto(url)
     expect(page.get_by_role("region", name="Health")).to_contain_text("5 of 5")
 

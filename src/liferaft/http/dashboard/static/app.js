@@ -19,6 +19,9 @@ const KINDS = { healthy: "good", degraded: "warning", unavailable: "bad" };
 /** Seconds without data after which the page no longer claims to know the health. */
 const STALE_AFTER = 4;
 
+/** With more nodes, their table and that of their connections each need the whole width. */
+const NODES_BESIDE_MAX = 3;
+
 function App() {
   const cluster = useCluster();
   const [hash, setHash] = useState(location.hash);
@@ -87,7 +90,7 @@ function App() {
         ${health && html`<${Health} moment=${moment} isLive=${isAvailable && moment !== past} />`}
         ${isAvailable && !View && html`<${Application} isPast=${moment === past} />`}
         ${moment && (View ? html`<${View} name=${item} />` : html`
-          <div class="columns">
+          <div class="columns ${moment.nodes.length > NODES_BESIDE_MAX ? "many" : ""}">
             <${Nodes} moment=${moment} />
             <${Links} moment=${moment} />
             <${Activity} cluster=${cluster} selected=${past?.sample} onSelect=${select} />

@@ -56,7 +56,7 @@ export function Nodes({ moment: { nodes, status, sample } }) {
     <${Card} title="Nodes" tools=${tools}>
       ${nodes.length === 0 ? html`<p class="empty">No node has answered yet.</p>` : html`
         <div class="scroll" role="region" aria-label="Table of the nodes" tabindex="0">
-          <table class="nodes">
+          <table class="nodes" style=${{ "--nodes": nodes.length }}>
             <thead>
               <tr><td></td>${nodes.map((node) => heading(node, memberOf(node), sample))}</tr>
             </thead>
@@ -185,7 +185,7 @@ export function Links({ moment: { nodes, status } }) {
         <svg class="ring" viewBox="0 ${top} ${SIDE} ${height}" aria-hidden="true">
           ${arrows}${nodes.map(circle)}
         </svg>
-        <${parts.Table} label="Table of the connections" head=${[
+        <${parts.Table} label="Table of the connections" isMatrix head=${[
           "From",
           ...nodes.map((node) => `#to ${node.name}`),
         ]}>

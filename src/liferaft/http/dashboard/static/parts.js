@@ -125,13 +125,20 @@ export function Card({ title, tools, children }) {
   `;
 }
 
-/** A table that scrolls sideways on a narrow screen. A heading that begins with # has numbers. */
-export function Table({ label, head, children }) {
-  const heading = (text) =>
-    html`<th scope="col" class=${text[0] === "#" ? "number" : ""}>${text.replace(/^#/, "")}</th>`;
+/**
+ * A table. A heading that begins with # has numbers. On a narrow screen, each row becomes a block
+ * in which the cells have their headings, unless the table `isMatrix` or has few columns.
+ */
+export function Table({ label, head, isMatrix, children }) {
+  const titles = head.map((text) => text.replace(/^#/, ""));
+  const heading = (text, index) =>
+    html`<th scope="col" class=${text[0] === "#" ? "number" : ""}>${titles[index]}</th>`;
+  const style = Object.fromEntries(
+    titles.map((text, index) => [`--heading-${index + 1}`, JSON.stringify(text)]),
+  );
   return html`
     <div class="scroll" role="region" aria-label=${label} tabindex="0">
-      <table>
+      <table class=${head.length > 2 && !isMatrix ? "stacks" : ""} style=${style}>
         <thead>
           <tr>${head.map(heading)}</tr>
         </thead>
