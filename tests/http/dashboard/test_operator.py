@@ -486,6 +486,17 @@ def test_five_nodes_fit_on_the_screen_of_a_laptop(
     assert [] == hidden_sideways(page)
 
 
+def test_the_addresses_of_two_clusters_allow_no_change(
+    page: Page, address: str, five_nodes: tuple[str, str, subprocess.Popen[str]]
+) -> None:
+    with dashboard_of(f"{address},{five_nodes[1]}") as url:
+        page.goto(url)
+
+        button(page, "Take a snapshot").click()
+
+        expect_refusal(page, "Give the addresses of only one cluster")
+
+
 def test_changes_and_states_outlive_the_only_node_that_the_dashboard_was_given(
     page: Page, five_nodes: tuple[str, str, subprocess.Popen[str]]
 ) -> None:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from liferaft.admin.health import ClusterStatus
 from liferaft.admin.monitor import AsyncMonitor, QuoteFreeMonitor, answering_addresses
 from liferaft.client.client import Client
+from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import NodeEvent, NodeStatus, Problem
 from liferaft.errors import LiferaftError
 
@@ -87,6 +88,7 @@ class History:
         requests outlive the nodes whose addresses it was given.
         """
         loop = asyncio.get_running_loop()
+        given = client.address
         monitor_class = AsyncMonitor if shows_data else QuoteFreeMonitor
         async with monitor_class(client) as monitor:
             while True:
@@ -96,7 +98,10 @@ class History:
                 except LiferaftError as error:
                     problem = Problem("client_refused", text=str(error))
                     status = ClusterStatus("unavailable", [problem])
-                client.address = ",".join(answering_addresses(monitor, status)) or client.address
+                if ProblemKind.DIFFERENT_CLUSTERS.among(status.problems):
+                    client.address = given  # With these, `AsyncAdmin` refuses to choose a cluster.
+                elif answering := answering_addresses(monitor, status):
+                    client.address = ",".join(answering)
                 self.add(status, time.time())
                 await asyncio.sleep(began + INTERVAL - loop.time())
 
