@@ -216,7 +216,7 @@ function changeOfOne(action, id) {
 function changeOfAll(action, shown) {
   const { verb, group, name } = action;
   const counted = (ids) => ({
-    text: `${verb} ${letters(ids.length)}, and none that fails from now on. ` +
+    text: `${verb} ${letters(ids.length)}. Later ones stay as they are. ` +
       consequence(action, "Each"),
     run: async () => {
       const count = await changeLetters(action, ids);
