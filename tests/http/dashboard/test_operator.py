@@ -16,6 +16,7 @@ import liferaft
 from liferaft.node.local_cluster import free_addresses
 from liferaft.recipes import Jobs, KeyValue, Store
 from liferaft.recipes.coordination import Coordination
+from liferaft.recipes.schedule import Definition, Run, Schedule
 from tests.cli.provisioned import Provisioned, get
 from tests.cli.recipes import LIFERAFT, line_of
 from tests.docs.pages import wait_until
@@ -356,7 +357,7 @@ def test_each_dead_letter_of_a_queue_can_be_read_retried_and_dropped(
             with suppress(OSError), jobs.take():
                 raise OSError(f"{LONG} of the error")
         show(page, url, "Queues")
-        page.get_by_label("Table: Job queues").get_by_role("link").click()
+        page.get_by_label("Table: Job queues").get_by_role("link", name="mail").click()
         rows = page.get_by_label("Table: Dead letters").locator("tbody tr")
         expect(rows).to_have_count(50)
         button(page, "Next").click()
@@ -697,10 +698,19 @@ def test_each_text_that_the_cluster_has_cut_is_marked(
     liferaft.send(mailers["ann"].fail, "\N{BOMB}")
     liferaft.send(mailers["ann"].fail, "")
     assert wait_until(lambda: len(list(mailers.dead_letters())) == 2)
+    schedules = liferaft.connect(Schedule, address, name="Schedule")
+    schedules.join("report", Definition("* * * * *", "UTC", "key"), "worker", 0)
+    due = schedules.status("report").last_wall + 1
+    assert wait_until(
+        lambda: schedules.claim("report", "key", Run(due, "worker", 0), due + 60, []).token
+    )
+    schedules.finish("report", schedules.runs("report")[0].token, "x" * 300)
+    liferaft.close(schedules)
     with Jobs("long", cluster=address) as jobs:
         fail_jobs(jobs, 1, "\N{BOMB}" * 5000)
         fail_jobs(jobs, 1, "x" * 900)
         show(page, url, "Queues")
+        expect(page.get_by_label("Table: Schedules")).to_contain_text("the first 200 characters")
         page.get_by_role("link", name="long", exact=True).click()
         expect_cuts()
         jobs.drop_dead()
