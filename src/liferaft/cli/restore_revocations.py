@@ -14,10 +14,9 @@ from liferaft.cli.output import printable
 from liferaft.cluster.members.bootstrap import configured_name
 from liferaft.cluster.members.revocation import names_of, revoked_names
 from liferaft.errors import ConfigurationError
-from liferaft.raft.configuration import decoded
-from liferaft.raft.types import CONFIGURATION, Configuration
+from liferaft.raft.types import Configuration
 from liferaft.storage.disk import SystemDisk
-from liferaft.storage.inspection import inspect, read_entries
+from liferaft.storage.inspection import inspect, read_configurations
 from liferaft.storage.snapshots.restore import damaged_snapshot, has_node_data
 
 
@@ -81,11 +80,8 @@ def _revoked_in(directory: str) -> set[str]:
         if not has_node_data(disk, directory):
             return names
         found = inspect(disk, directory)
-        if found.snapshot is not None:
-            names |= revoked_names(found.snapshot.configuration)
-        for entry in read_entries(disk, found, found.first, found.last):
-            if entry.kind == CONFIGURATION:
-                names |= revoked_names(decoded(entry.data))
+        for configuration in read_configurations(disk, found):
+            names |= revoked_names(configuration)
         damage = found.error or damaged_snapshot(disk, directory, found.snapshot)
     except OSError as error:
         damage = error

@@ -1,7 +1,8 @@
 """The data of `liferaft up`: a directory for each node, and a note of what they hold.
 
 Only a node can read which objects its log has. With the note, `up` refuses other classes before it
-starts any node, and `liferaft kill` finds the cluster.
+starts any node, and `liferaft kill` finds the cluster. The note lists the nodes with which the
+cluster began. Only the nodes' own files say which of them were removed since.
 """
 
 import shutil
@@ -12,15 +13,22 @@ from typing import Final
 
 import msgspec
 
-from liferaft.errors import ConfigurationError
+from liferaft.cluster.members.exclusion import stored_exclusion
+from liferaft.errors import ConfigurationError, StorageError
 from liferaft.node.catalog import RECIPES
 from liferaft.storage.directory import lock_directory, lock_path
 from liferaft.storage.disk import SystemDisk, lock_holder
+from liferaft.storage.inspection import inspect, read_configurations
 from liferaft.system.operating_system import IS_WINDOWS
 
 DATA_DEFAULT: Final = Path("liferaft-data")
 
 START_ANEW: Final = "add --data FOLDER to use another folder, or --reset to delete the data"
+
+NO_MEMBER_LEFT: Final = (
+    "The cluster's data is with the members that you added, which you start with `liferaft node`."
+    " For a new cluster, add --data FOLDER"
+)
 
 _GITIGNORE: Final = """\
 # The data of `liferaft up`.
@@ -65,6 +73,29 @@ class UpData:
         addresses = self._read_note().addresses
         return {f"n{number}": address for number, address in enumerate(addresses, 1)}
 
+    def size(self) -> int | None:
+        """Return the number of nodes, the removed ones included, or None if there is no data."""
+        numbers = [int(each.name[1:]) for each in self._node_directories()]
+        return len(self.read().addresses) or max(numbers, default=None)
+
+    def knows_removal(self, node: str) -> bool:
+        """Return whether a node has recorded that it was removed, as it does before it ends."""
+        return stored_exclusion(SystemDisk(is_read_only=True), str(self._path / node)) == "removed"
+
+    def removed(self) -> set[str]:
+        """Return the nodes that were removed from the cluster. No node may run."""
+        disk = SystemDisk(is_read_only=True)
+        directories = self._node_directories()
+        names = {each.name for each in directories if self.knows_removal(each.name)}
+        # A node may have been down at its removal, or its directory may have been deleted since.
+        for directory in directories:
+            with suppress(StorageError, ConfigurationError, OSError):  # The node reports damage.
+                for each in read_configurations(disk, inspect(disk, str(directory))):
+                    # The removal of a voter is final once any log has it. But if only the node's
+                    # own log has it, the others may still need its vote to complete the change.
+                    names |= set(each.retired) - {directory.name}
+        return names
+
     def _read_note(self) -> Contents:
         if not self._note.exists():
             return Contents()
@@ -88,18 +119,27 @@ class UpData:
         found = {each.name: lock_holder(lock_path(str(each))) for each in self._node_directories()}
         return {node: pid for node, pid in found.items() if pid is not None}
 
-    def check_fits(self, size: int, objects: Collection[str]) -> None:
-        """Raise `ConfigurationError` unless `size` nodes with these objects can use the data."""
+    def check_fits(self, size: int, objects: Collection[str], removed: Collection[str]) -> None:
+        """Raise `ConfigurationError` unless `size` nodes with these objects can use the data.
+
+        `size` includes the nodes that were `removed`.
+        """
         held = self.read()
-        # The note names objects only after all nodes have made their directories.
-        if held.objects and (left := len(self._node_directories())) < len(held.addresses):
-            raise ConfigurationError(
-                f"{self._path} holds the directories of only {left} of its {len(held.addresses)}"
-                " nodes, and `liferaft up` cannot replace a node that has lost its data. Put the"
-                f" directories back. For a new cluster, {START_ANEW}"
-            )
         # The members are stored in the data, so another number of nodes does not change them.
-        held_size = len(held.addresses or self._node_directories()) or size
+        held_size = self.size() or size
+        members = {f"n{number}" for number in range(1, held_size + 1)}.difference(removed)
+        if not members:
+            raise ConfigurationError(
+                f"all nodes in {self._path} were removed from their cluster. {NO_MEMBER_LEFT}"
+            )
+        lost = members.difference(each.name for each in self._node_directories())
+        # The note names objects only after all nodes have made their directories.
+        if held.objects and lost:
+            raise ConfigurationError(
+                f"{self._path} holds the directories of only {len(members - lost)} of its"
+                f" {len(members)} nodes, and `liferaft up` cannot replace a node that has lost its"
+                f" data. Put the directories back. For a new cluster, {START_ANEW}"
+            )
         missing = held.objects.difference(objects)
         if held_size == size and not missing:
             return
@@ -108,9 +148,9 @@ class UpData:
         if missing and (held.has_recipes or set(objects) == RECIPES.keys()):
             needed.append("--recipes")
         if held_size != size:
-            needed.append(f"--nodes {held_size}")
+            needed.append(f"--nodes {len(members)}")
         hosted = [*held.classes.values(), *(["the recipes"] if held.has_recipes else [])]
-        what = "1 node" if held_size == 1 else f"{held_size} nodes"
+        what = "1 node" if len(members) == 1 else f"{len(members)} nodes"
         what += f" with {' and '.join(hosted)}" if hosted else ""
         raise ConfigurationError(
             f"{self._path} holds the data of {what}. To keep using it, run this command with"

@@ -14,7 +14,16 @@ from typing import Final
 import msgspec
 
 from liferaft.errors import DamagedLog, DataDirectoryError, DiskFailed, StorageError
-from liferaft.raft.types import Configuration, Entry, EntryId, HardState, Snapshot, TermRun
+from liferaft.raft.configuration import decoded
+from liferaft.raft.types import (
+    CONFIGURATION,
+    Configuration,
+    Entry,
+    EntryId,
+    HardState,
+    Snapshot,
+    TermRun,
+)
 from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import (
     Identity,
@@ -271,6 +280,18 @@ def read_entries(disk: Disk, inspection: Inspection, first: int, last: int) -> I
             if first <= entry.index <= last:
                 yield entry
         first = places[-1].last + 1
+
+
+def read_configurations(disk: Disk, inspection: Inspection) -> Iterator[Configuration]:
+    """Yield the configuration of the snapshot, and then those in the log.
+
+    Raises the errors of `read_entries`, and `ConfigurationError` for an invalid entry.
+    """
+    if inspection.snapshot is not None:
+        yield inspection.snapshot.configuration
+    for entry in read_entries(disk, inspection, inspection.first, inspection.last):
+        if entry.kind == CONFIGURATION:
+            yield decoded(entry.data)
 
 
 def records_after_damage(disk: Disk, inspection: Inspection) -> Iterator[RecordSummary]:

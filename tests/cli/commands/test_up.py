@@ -43,6 +43,27 @@ def test_up_restarts_a_killed_node_stops_on_ctrl_c_and_keeps_its_data(tmp_path: 
         assert "blue\n" == up.run("kv", "get", "color").stdout
 
 
+def test_up_continues_without_a_removed_node(tmp_path: Path) -> None:
+    up = Up(tmp_path, nodes=2)
+    remaining = up.address.split(",")[1]
+    command = (*LIFERAFT, "up", TODO)
+    with running(*command, stderr=subprocess.STDOUT, env=up.env, cwd=tmp_path) as process:
+        lines = iter(output_of(process))
+        assert next(lines).startswith("The cluster is ready at")
+        assert 0 == up.run("member", "remove", "n1", "--force").returncode
+        assert f"n1 was removed, and stays down. The cluster continues at {remaining}\n" in lines
+        assert 0 == up.run("call", "add", "milk").returncode
+        process.terminate()
+        assert 0 == process.wait(DEADLINE)
+
+    shutil.rmtree(tmp_path / "liferaft-data" / "n1")  # The node has said that it is not needed.
+    with up.start(*command, "--json") as process:
+        facts = json.loads(line_of(process))
+        assert remaining == facts["address"]
+        assert ["n2"] == list(facts["pids"])
+        assert "milk" in up.run("call", "items").stdout
+
+
 def test_up_refuses_a_port_in_use_and_its_nodes_end_with_it(tmp_path: Path) -> None:
     up = Up(tmp_path)
     with up.start("liferaft", "up", TODO, "--json") as process:
