@@ -41,6 +41,7 @@ class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
     - `boot_id`: a random number, drawn at each start of the node.
     - `is_eligible`: whether the node should lead; see `raft.events.FitnessChanged`.
     - `headroom_bytes`: the space that its volume has for actors, None if it is ample; see `space`.
+    - `compare_interval`: its setting, 0 if unknown; see `divergence`.
     """
 
     disk_id: str = ""
@@ -50,6 +51,7 @@ class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
     boot_id: int = 0
     is_eligible: bool = True
     headroom_bytes: int | None = None
+    compare_interval: float = 0.0
 
 
 class _Envelope(msgspec.Struct, frozen=True, array_like=True):
