@@ -1,6 +1,7 @@
 """The initial members bootstrap exactly one cluster, and other nodes find their cluster."""
 
 import asyncio
+import errno
 import logging
 import random as random_module
 from collections.abc import AsyncIterator, Mapping
@@ -532,6 +533,18 @@ async def test_a_full_disk_delays_the_bootstrap() -> None:
         await asyncio.sleep(20)
 
         assert ([], []) == (before, seat.failures)
+        assert [FOUNDING] == seat.joined
+
+
+async def test_a_full_quota_delays_the_bootstrap() -> None:
+    answers = Answers()
+    async with searching(answers) as seat:
+        seat.search._disk.fail("write", errno.EDQUOT)
+        for node_id in ("n2", "n3"):
+            answers.standings[node_id] = initial_member(node_id, proposal=FOUNDING.cluster)
+        await asyncio.sleep(20)
+
+        assert [] == seat.failures
         assert [FOUNDING] == seat.joined
 
 

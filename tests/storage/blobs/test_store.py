@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,7 +16,7 @@ from liferaft.errors import DiskFailed
 from liferaft.storage.blobs import sqlite
 from liferaft.storage.blobs.store import BlobStore, open_blobs
 from liferaft.storage.blobs.values import id_of, pack
-from liferaft.storage.disk import SystemDisk
+from liferaft.storage.disk import SystemDisk, is_full
 from liferaft.testing.sim.environment.faulty_disk import FaultyDisk
 from tests.support.disks import lose_unsynced, system_syncs
 
@@ -261,6 +262,34 @@ def test_a_failed_sync_is_reported_as_such() -> None:
     error.sqlite_errorname = "SQLITE_IOERR_FSYNC"
     with pytest.raises(DiskFailed), sqlite._translated_errors("1.sqlite"):
         raise error
+
+
+@pytest.mark.parametrize("cause", [errno.EDQUOT, errno.EIO, None])
+def test_a_failed_write_counts_as_a_full_disk_only_if_the_quota_is_full(
+    file: Path, monkeypatch: pytest.MonkeyPatch, cause: int | None
+) -> None:
+    """`cause` is the error of a write to another file."""
+    error = sqlite3.OperationalError("disk I/O error")
+    error.sqlite_errorname = "SQLITE_IOERR_WRITE"
+    if cause is not None:
+        monkeypatch.setattr("tempfile.TemporaryFile", Mock(side_effect=OSError(cause, "failed")))
+    with pytest.raises(OSError, match="sqlite") as raised, sqlite._translated_errors(str(file)):
+        raise error
+
+    assert (cause == errno.EDQUOT) == is_full(raised.value)
+
+
+def test_a_checkpoint_is_left_for_later_if_the_quota_is_full(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    error = sqlite3.OperationalError("disk I/O error")
+    error.sqlite_errorname = "SQLITE_IOERR_WRITE"
+    monkeypatch.setattr(sqlite, "_row", Mock(side_effect=[error, (0, "main", str(file))] * 2))
+    with pytest.raises(sqlite3.OperationalError):
+        sqlite._checkpoint(Mock())
+
+    monkeypatch.setattr("tempfile.TemporaryFile", Mock(side_effect=OSError(errno.EDQUOT, "full")))
+    sqlite._checkpoint(Mock())
 
 
 def test_a_tool_creates_no_files_for_a_stopped_node(tmp_path: Path, file: Path) -> None:

@@ -17,6 +17,7 @@ returns one row.
 import errno
 import logging
 import sqlite3
+import tempfile
 import threading
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -34,7 +35,7 @@ from liferaft.storage.blobs.values import (
     chunks,
     verify,
 )
-from liferaft.storage.disk import SystemDisk, sync_directory
+from liferaft.storage.disk import SystemDisk, is_full, sync_directory
 
 ResultT = TypeVar("ResultT")
 
@@ -91,6 +92,19 @@ class _Malformed(Exception):
     """The file is damaged or deleted, and must not be written any more."""
 
 
+def _lacks_space(name: str, path: str) -> bool:
+    """Return whether SQLite's error `name` means that the volume or the user's quota is full."""
+    if name == "SQLITE_IOERR_WRITE":
+        # SQLite reports a full quota like a broken disk, and Python hides the system's error. A
+        # write to another file reveals it.
+        try:
+            with tempfile.TemporaryFile(dir=Path(path).parent) as probe:
+                probe.write(bytes(_FEW_BYTES))
+        except OSError as error:
+            return is_full(error)
+    return name in _NO_SPACE
+
+
 @contextmanager
 def _translated_errors(path: str) -> Iterator[None]:
     """Raise `OSError` for a fault of the system, and `_Malformed` for all other errors.
@@ -103,7 +117,7 @@ def _translated_errors(path: str) -> Iterator[None]:
         name = getattr(error, "sqlite_errorname", "")
         if name in _FAILED_SYNC:
             raise DiskFailed(f"{path} could not be synced: {error}") from error
-        if name in _NO_SPACE:
+        if _lacks_space(name, path):
             raise OSError(errno.ENOSPC, f"no space is left for {path}") from error
         if name.startswith(_OF_THE_SYSTEM) and name not in _UNREADABLE:
             raise OSError(errno.EIO, f"{path} cannot be used: {error} ({name})") from error
@@ -176,7 +190,8 @@ def _checkpoint(connection: sqlite3.Connection, mode: str = "PASSIVE") -> None:
         _row(connection, f"PRAGMA wal_checkpoint({mode})")
     except sqlite3.OperationalError as error:
         # A checkpoint syncs the write-ahead log before it needs space.
-        if error.sqlite_errorname != "SQLITE_FULL":
+        _, _, path = _row(connection, "PRAGMA database_list")
+        if not _lacks_space(error.sqlite_errorname, path):
             raise
 
 
