@@ -1,11 +1,13 @@
 """`Arrivals` with epoll, and under `make test-macos` with an imitation of kqueue."""
 
+import runpy
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 
 import pytest
 
+from liferaft.system import arrivals as module
 from liferaft.system.arrivals import Arrivals
 
 Watched = tuple[Arrivals, list[int], list[socket.socket]]
@@ -20,6 +22,19 @@ def watched() -> Iterator[Watched]:
         for place, (here, _) in enumerate(pairs):
             arrivals.watch(here.fileno(), is_reported_once=place < 2)
         yield arrivals, [here.fileno() for here, _ in pairs], [there for _, there in pairs]
+
+
+@pytest.mark.linux("it has epoll and no kqueue")
+def test_android_uses_epoll_and_an_unknown_system_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("sys.platform", "android")
+        android = runpy.run_path(module.__file__)
+        patch.setattr("sys.platform", "sunos5")
+        unknown = runpy.run_path(module.__file__)
+
+    assert android["HAS_ARRIVALS"]
+    android["Arrivals"]().close()
+    assert not unknown["HAS_ARRIVALS"]
 
 
 def test_each_arrival_is_reported_once_and_in_order(watched: Watched) -> None:

@@ -8,12 +8,12 @@ import select
 import sys
 from typing import Final
 
-HAS_ARRIVALS: Final = hasattr(select, "epoll") or hasattr(select, "kqueue")
+HAS_ARRIVALS: Final = hasattr(select, "epoll" if sys.platform in ("linux", "android") else "kqueue")
 """False on Windows, and under gevent, which removes both."""
 
 _AT_ONCE_MAX: Final = 1024
 
-if sys.platform == "linux":
+if sys.platform == "linux" or sys.platform == "android":  # mypy does not understand `in` here.
 
     class Arrivals:
         """An epoll instance, which several threads may use at once. Raises `OSError`."""
