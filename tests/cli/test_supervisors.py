@@ -33,6 +33,7 @@ def is_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> IsRestarted
     monkeypatch.chdir("cluster/n1")
     unit = dict(re.findall(r"^(\w+)=(.*)$", Path("liferaft.service").read_text(), re.MULTILINE))
     assert ("always", "0") == (unit["Restart"], unit["StartLimitIntervalSec"])
+    assert "continue" == unit["OOMPolicy"]  # The node itself decides after its child was killed.
     for name in ("LISTEN", "HTTP_LISTEN"):
         monkeypatch.setenv(f"LIFERAFT_{name}", "127.0.0.1:0")
 
