@@ -1,5 +1,5 @@
-# Alert rules for Prometheus. The limits for leader changes, failed commands, errors, syncs and
-# round trips are those of etcd's rules (contrib/mixin).
+# Alert rules for Prometheus. The limits for leader changes, failed commands, errors and syncs are
+# those of etcd's rules (contrib/mixin). A limit for a quantile must be the bound of a bucket.
 groups:
   - name: liferaft
     rules:
@@ -17,6 +17,18 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No majority of the nodes of {{ $labels.job }} answers."
+          runbook: docs/guides/operations/troubleshooting.md#no-leader
+
+      # The rules on `up` need a job named liferaft, and a pod that is gone has no `up`. This alert
+      # ends after an hour, because the cluster may have been shut down or renamed on purpose.
+      - alert: LiferaftClusterGone
+        expr: >-
+          max by (cluster_name) (max_over_time(liferaft_has_leader[1h]))
+          unless max by (cluster_name) (liferaft_has_leader)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No node of cluster {{ $labels.cluster_name }} answers."
           runbook: docs/guides/operations/troubleshooting.md#no-leader
 
       - alert: LiferaftNodeDown
@@ -60,11 +72,11 @@ groups:
           runbook: docs/guides/operations/troubleshooting.md#the-leader-changes-often
 
       - alert: LiferaftSlowNetwork
-        expr: histogram_quantile(0.99, rate(liferaft_peer_round_trip_seconds_bucket[5m])) > 0.15
+        expr: histogram_quantile(0.99, rate(liferaft_peer_round_trip_seconds_bucket[5m])) > 0.25
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Requests of {{ $labels.node_id }} to other members take more than 150 ms."
+          summary: "Requests of {{ $labels.node_id }} to other members take more than 250 ms."
           runbook: docs/guides/operations/troubleshooting.md#the-leader-changes-often
 
       - alert: LiferaftApplyingStopped

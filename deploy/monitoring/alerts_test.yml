@@ -28,6 +28,32 @@ tests:
         eval_time: 14m
         exp_samples: [{ labels: '{alertname="LiferaftMajorityDown"}', value: 1 }]
 
+  - name: a cluster whose nodes are all gone is critical, whatever the name of its job
+    interval: 1m
+    input_series:
+      - { series: 'liferaft_has_leader{cluster_name="shop", node_id="n1"}', values: 1x2 stale }
+      - { series: 'liferaft_has_leader{cluster_name="shop", node_id="n2"}', values: 1x10 stale }
+      - { series: 'liferaft_has_leader{cluster_name="mail", node_id="n1"}', values: 1x20 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: [] }
+      - expr: count by (alertname, cluster_name) (ALERTS{alertstate="firing", severity="critical"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="LiferaftClusterGone", cluster_name="shop"}', value: 1 }]
+
+  - name: the network is slow only if round trips take as long as the alert says
+    interval: 1m
+    input_series:
+      - { series: 'liferaft_peer_round_trip_seconds_bucket{node_id="n1", le="0.1"}', values: 0+90x20 }
+      - { series: 'liferaft_peer_round_trip_seconds_bucket{node_id="n1", le="0.25"}', values: 0+100x20 }
+      - { series: 'liferaft_peer_round_trip_seconds_bucket{node_id="n1", le="+Inf"}', values: 0+100x20 }
+      - { series: 'liferaft_peer_round_trip_seconds_bucket{node_id="n2", le="0.25"}', values: 0+90x20 }
+      - { series: 'liferaft_peer_round_trip_seconds_bucket{node_id="n2", le="0.5"}', values: 0+100x20 }
+      - { series: 'liferaft_peer_round_trip_seconds_bucket{node_id="n2", le="+Inf"}', values: 0+100x20 }
+    promql_expr_test:
+      - expr: count by (alertname, node_id) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples: [{ labels: '{alertname="LiferaftSlowNetwork", node_id="n2"}', value: 1 }]
+
   - name: a disk that fills raises an alert before it is full
     interval: 1m
     input_series:
