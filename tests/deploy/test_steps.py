@@ -18,6 +18,18 @@ def test_the_folder_is_given_to_a_user_that_exists_already() -> None:
     assert "given\n" == subprocess.check_output(["bash", "-ec", script], text=True)
 
 
+@pytest.mark.parametrize("change", ["apply -k", "set env"])
+@pytest.mark.parametrize("status", [0, 1, 3])
+def test_kubernetes_restarts_the_nodes_only_if_they_are_healthy(change: str, status: int) -> None:
+    guide = (GUIDES / "docker-and-kubernetes.md").read_text()
+    (step,) = re.findall(rf"^.* liferaft status\W+kubectl {change} .*$", guide, re.MULTILINE)
+    kubectl = f'kubectl() {{ if [ "$1" = exec ]; then return {status}; fi; echo changed; }}'
+
+    output = subprocess.check_output(["bash", "-c", f"{kubectl}\n{step}\ntrue"], text=True)
+
+    assert (status == 0) == ("changed" in output)
+
+
 def test_all_files_name_the_image_that_the_guide_builds() -> None:
     deploy = ROOT / "deploy"
     files = [GUIDES / "docker-and-kubernetes.md", deploy / "Dockerfile", deploy / "compose.yaml"]
