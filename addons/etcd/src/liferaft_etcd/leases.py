@@ -5,7 +5,7 @@ import secrets
 from typing import Final
 
 from liferaft.errors import BadInput
-from liferaft.recipes.errors import NoSuchLease
+from liferaft.recipes.errors import SECONDS_MAX, NoSuchLease
 from liferaft.recipes.kv import KEYS_MAX
 from liferaft_etcd import errors
 from liferaft_etcd.backend import Backend
@@ -17,7 +17,9 @@ from liferaft_etcd.streams import Stream
 TTL_MIN: Final = 2
 """Seconds, as in etcd with its default election timeout. A shorter lease is extended to this."""
 
-TTL_MAX: Final = 10**9
+TTL_MAX: Final = 9 * 10**9
+"""Seconds, as in etcd. A longer lease is refused."""
+
 ID_MAX: Final = 2**63 - 1
 
 RENEWALS_MAX: Final = 256
@@ -38,7 +40,8 @@ class Leases:
         """Create a lease."""
         if request.TTL > TTL_MAX:
             raise EtcdError(*errors.TTL_TOO_LARGE)
-        ttl = max(TTL_MIN, request.TTL)
+        # In etcd's API, the server chooses the TTL, and the response tells the client.
+        ttl = min(max(TTL_MIN, request.TTL), SECONDS_MAX)
         # The store would count from 1, and soon meet the ids that clients choose themselves.
         lease = request.ID or 1 + secrets.randbelow(ID_MAX)
         try:
