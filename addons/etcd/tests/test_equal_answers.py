@@ -1,5 +1,6 @@
 """Random requests go to a real etcd and to liferaft. The guide of the API lists the differences."""
 
+import asyncio
 import os
 from collections import Counter
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 
 from addons.etcd.tests.harness import Client, needs, real_etcd
 from liferaft_etcd.messages import Message, pb, to_json
+from tests.cli.harness import DEADLINE
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes, needs("etcd", "apt install etcd-server")]
 
@@ -142,10 +144,16 @@ async def over_grpc(client: Client, method: str, request: Message) -> Any:
     return answer if isinstance(answer, tuple) else comparable(to_json(answer))
 
 
+async def received(stream: Any) -> Any:
+    """Return the next response. Another build of etcd may omit one, which must fail the test."""
+    async with asyncio.timeout(DEADLINE):
+        return await stream.recv_message()
+
+
 async def events_until(stream: Any, revision: int) -> list[Any]:
     events: list[Any] = []
     while not events or events[-1].kv.mod_revision < revision:
-        events += (await stream.recv_message()).events
+        events += (await received(stream)).events
     return events
 
 
@@ -168,11 +176,14 @@ async def test_random_requests_get_the_answers_of_etcd(
             body = comparable(response.json())
             # Debian builds etcd with an old grpc-gateway, which has 412 for FailedPrecondition.
             is_outdated = server is etcd and response.status_code == 412
+            # The grpc-gateway of Debian 13 does not repeat the message under the key `error`.
+            if not response.is_success and server is etcd:
+                body.setdefault("error", body["message"])
             status = 400 if is_outdated else response.status_code
             return body if response.is_success else (status, body)
 
         ask = over_grpc if protocol == "grpc" else over_json
-        assert all([(await each.recv_message()).created for each in (theirs, ours)])
+        assert all([(await received(each)).created for each in (theirs, ours)])
         for _ in range(REQUESTS):
             method, request = requests.next()
             if method == "KV/Txn" and has_known_difference(request):
@@ -233,11 +244,17 @@ async def test_watchers_get_the_responses_of_etcd(client: Client, tmp_path: Path
                 (2, {"create_request": {"key": b"a", "start_revision": 2}}),
                 (0, {"cancel_request": {"watch_id": 99}}),
                 (1, {"cancel_request": {"watch_id": 1}}),
-                (1, {"progress_request": {}}),
             ]
             for count, request in script:
                 await stream.send_message(pb.WatchRequest(**request))
-                found += [comparable(to_json(await stream.recv_message())) for _ in range(count)]
+                found += [comparable(to_json(await received(stream))) for _ in range(count)]
+        # etcd 3.5 reports progress only if each watcher of the stream has seen its first revision.
+        async with server.watching({"key": b"x"}) as stream:
+            await received(stream)
+            await server.put(b"x")
+            await received(stream)
+            await stream.send_message(pb.WatchRequest(progress_request={}))
+            found.append(comparable(to_json(await received(stream))))
         return found
 
     async with real_etcd(tmp_path) as etcd:
