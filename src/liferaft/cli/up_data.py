@@ -19,6 +19,7 @@ from liferaft.node.catalog import RECIPES
 from liferaft.storage.directory import lock_directory, lock_path
 from liferaft.storage.disk import SystemDisk, lock_holder
 from liferaft.storage.inspection import inspect, read_configurations
+from liferaft.storage.snapshots.store import newest_valid
 from liferaft.system.operating_system import IS_WINDOWS
 
 DATA_DEFAULT: Final = Path("liferaft-data")
@@ -88,12 +89,18 @@ class UpData:
         directories = self._node_directories()
         names = {each.name for each in directories if self.knows_removal(each.name)}
         # A node may have been down at its removal, or its directory may have been deleted since.
+        # Each stop stores a snapshot. After a crash, only the logs may have the removal, but they
+        # are slow to read, and a node that still has its directory learns it from the others.
+        is_complete = len(directories) == self.size()
         for directory in directories:
             with suppress(StorageError, ConfigurationError, OSError):  # The node reports damage.
-                for each in read_configurations(disk, inspect(disk, str(directory))):
-                    # The removal of a voter is final once any log has it. But if only the node's
-                    # own log has it, the others may still need its vote to complete the change.
-                    names |= set(each.retired) - {directory.name}
+                if not is_complete:
+                    for each in read_configurations(disk, inspect(disk, str(directory))):
+                        # The removal of a voter is final once any log has it. But if only its own
+                        # log has it, the others may still need its vote to complete the change.
+                        names |= set(each.retired) - {directory.name}
+                elif newest := newest_valid(disk, str(directory)):
+                    names |= set(newest.snapshot.configuration.retired)
         return names
 
     def _read_note(self) -> Contents:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from liferaft.cli.commands.up import _Copies
+from liferaft.cli.up_data import UpData
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of
 from tests.docs.pages import wait_until
@@ -55,6 +56,9 @@ def test_up_continues_without_a_removed_node(tmp_path: Path) -> None:
         assert 0 == up.run("call", "add", "milk").returncode
         process.terminate()
         assert 0 == process.wait(DEADLINE)
+
+    (tmp_path / "liferaft-data" / "n1" / "excluded-removed").unlink()  # as if it had been down
+    assert {"n1"} == UpData(tmp_path / "liferaft-data").removed()
 
     shutil.rmtree(tmp_path / "liferaft-data" / "n1")  # The node has said that it is not needed.
     with up.start(*command, "--json") as process:
