@@ -122,8 +122,8 @@ async def test_an_actor_sees_only_the_fields_of_the_request_as_set(
 def test_a_replicated_object_sees_only_the_fields_that_the_dashboard_got_as_set() -> None:
     async def through_the_dashboard() -> list[Any]:
         objects = Objects(cluster.client(), History(), shows_data=True)
-        await objects.host("Users")
-        updated = await as_updated(objects.gateway, "Users/update")
+        async with objects.gateway_for("Users") as gateway:
+            updated = await as_updated(gateway, "Users/update")
         await objects.close()
         return updated
 

@@ -11,6 +11,7 @@ from liferaft.http.dashboard.objects import Objects
 from liferaft.recipes import AsyncJobs
 from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.queue import JobQueue
+from tests.http.test_described_records import post
 from liferaft.testing.simulated import SimulatedCluster
 
 
@@ -25,7 +26,6 @@ async def test_readers_follow_the_leader(monkeypatch: pytest.MonkeyPatch) -> Non
     for leader in (None, "127.0.0.1:2", "127.0.0.1:2"):
         history.leader_address = leader
         await objects._reader(JobQueue)
-    objects.gateway.close()
 
     addresses = [each.args[0] for each in connect.await_args_list]
     assert ["127.0.0.1:1,127.0.0.1:2", "127.0.0.1:2,127.0.0.1:1"] == addresses
@@ -73,3 +73,27 @@ def test_a_failed_job_behind_a_page_of_jobs_that_never_ran_can_be_reached() -> N
 
     with SimulatedCluster(JobQueue) as cluster:
         assert [0, 1] == cluster.run(read())
+
+
+class Greeter:
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def name(self) -> str:
+        return self._name
+
+
+async def test_a_call_goes_to_the_addresses_that_the_page_shows_now():
+    async with (
+        liferaft.aserve(Greeter("old"), "127.0.0.1:0") as old,
+        liferaft.aserve(Greeter("new"), "127.0.0.1:0") as new,
+    ):
+        client = liferaft.Client(old.address)
+        objects = Objects(client, History(), shows_data=False)
+        names = []
+        for address in (old.address, new.address):
+            client.address = address
+            async with objects.gateway_for("Greeter") as gateway:
+                names.append(await post(gateway, "Greeter/name", {}))
+
+    assert ["old", "new"] == names

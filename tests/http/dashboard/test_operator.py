@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
+import httpx
 import pytest
 from playwright.sync_api import Locator, Page, Route, expect
 
@@ -161,6 +162,13 @@ def show(page: Page, url: str, view: str) -> None:
 
 def button(within: Page | Locator, name: str) -> Locator:
     return within.get_by_role("button", name=name, exact=True)
+
+
+def post(url, path, **body):
+    """Send a request as the page does."""
+    base, _, token = url.partition("#token=")
+    headers = {"Authorization": f"Bearer {token}"}
+    return httpx.post(f"{base}api/{path}", json=body, headers=headers, timeout=60, trust_env=False)
 
 
 def expect_refusal(page: Page, text: str) -> None:
@@ -496,6 +504,8 @@ def test_the_addresses_of_two_clusters_allow_no_change(
         button(page, "Take a snapshot").click()
 
         expect_refusal(page, "Give the addresses of only one cluster")
+        for path in ("call/JobQueue/quota", "changes/drop-jobs"):
+            assert "only one cluster" in post(url, path).json()["detail"]
 
 
 def test_changes_and_states_outlive_the_only_node_that_the_dashboard_was_given(

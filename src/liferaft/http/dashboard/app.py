@@ -293,7 +293,7 @@ class Dashboard:
             return [each.id async for each in jobs.dead_letters()]
 
     async def _change(self, request: Request) -> object:
-        _require(self._allow_changes, "--allow-changes")
+        self._check_may_change()
         change: _Change = JsonCodec(_Change).decode(await request.body() or b"{}")
         kind = request.path_params["kind"]
         match kind:
@@ -339,9 +339,15 @@ class Dashboard:
 
     async def _call(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass POST /api/call/OBJECT/METHOD to the gateway."""
+        self._check_may_change()
+        async with self._objects.gateway_for(scope["path"].rsplit("/", 2)[1]) as gateway:
+            await gateway(scope, receive, send)
+
+    def _check_may_change(self) -> None:
         _require(self._allow_changes, "--allow-changes")
-        await self._objects.host(scope["path"].rsplit("/", 2)[1])
-        await self._objects.gateway(scope, receive, send)
+        if problem := self._history.different_clusters:
+            advice = "Give the addresses of only one cluster, and start the dashboard again"
+            raise HTTPException(409, f"{problem}. Nothing was done. {advice}")
 
 
 def _require(is_given: bool, option: str) -> None:

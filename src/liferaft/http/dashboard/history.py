@@ -74,6 +74,8 @@ class History:
         self.events: Final[deque[NodeEvent]] = deque(maxlen=EVENTS_MAX)
         self.nodes: dict[str, NodeView] = {}
         self.leader_address: str | None = None
+        self.different_clusters: Problem | None = None
+        """Is set while the addresses belong to several clusters, of which the page shows one."""
         self.updated = asyncio.Event()
         """Is set and replaced after each new moment."""
         # Compressed JSON, because an hour of moments would take 100 MB as objects.
@@ -88,7 +90,6 @@ class History:
         requests outlive the nodes whose addresses it was given.
         """
         loop = asyncio.get_running_loop()
-        given = client.address
         monitor_class = AsyncMonitor if shows_data else QuoteFreeMonitor
         async with monitor_class(client) as monitor:
             while True:
@@ -98,9 +99,8 @@ class History:
                 except LiferaftError as error:
                     problem = Problem("client_refused", text=str(error))
                     status = ClusterStatus("unavailable", [problem])
-                if ProblemKind.DIFFERENT_CLUSTERS.among(status.problems):
-                    client.address = given  # With these, `AsyncAdmin` refuses to choose a cluster.
-                elif answering := answering_addresses(monitor, status):
+                self.different_clusters = ProblemKind.DIFFERENT_CLUSTERS.among(status.problems)
+                if answering := answering_addresses(monitor, status):
                     client.address = ",".join(answering)
                 self.add(status, time.time())
                 await asyncio.sleep(began + INTERVAL - loop.time())
