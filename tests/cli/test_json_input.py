@@ -1,6 +1,7 @@
 """An argument arrives as the value that was typed, or is refused."""
 
-from typing import Annotated, Any
+from enum import Enum
+from typing import Annotated, Any, Literal
 
 import msgspec
 import pytest
@@ -40,6 +41,18 @@ def test_any_text_is_a_string_where_only_a_string_fits(hint):
 @pytest.mark.parametrize("text", ["tea", "", "007", "#1 [urgent]", "echo ${HOME}", "Nonesuch"])
 def test_other_text_needs_no_quotes(text):
     assert text == read_json(text, Any, "it")
+
+
+def test_a_choice_may_be_one_of_pythons_words():
+    level = Enum("Level", {"NONE": "None"})
+
+    assert "None" == read_json("None", Literal["None", "All"], "it")
+    assert level.NONE is read_json("None", level, "it")
+
+
+def test_the_refusal_of_a_number_for_a_string_names_the_quotes():
+    with pytest.raises(InvalidArgument, match="""got `int`. Put .* '"123"'"""):
+        read_json("12345", str, "it")
 
 
 def test_a_byte_order_mark_is_ignored():

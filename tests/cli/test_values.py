@@ -18,7 +18,13 @@ def test_an_unknown_option_is_refused(command, socket_path, capsys):
     assert "--dealy is not an option" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("words", ["-5", "--", "-----BEGIN", "-- --verbose"])
+@pytest.mark.parametrize("command", ["kv", "queue"])
+def test_a_hyphen_is_not_stored_in_place_of_standard_input(command, socket_path, capsys):
+    assert 2 == run([command, "put", "name", "-", f"--address=unix:{socket_path}", "--timeout=0.1"])
+    assert "leave the value out" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("words", ["-5", "-- -", "--", "-----BEGIN", "-- --verbose"])
 def test_a_value_may_begin_with_a_hyphen(words):
     typed = words.split()
     assert typed[-1].encode() == read_value(typed[-1], typed)

@@ -4,8 +4,9 @@ import base64
 import codecs
 import re
 from collections.abc import Iterable, Iterator
+from enum import EnumType
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 
 import msgspec
 
@@ -55,8 +56,9 @@ def read_json(text: str, hint: Any, where: str) -> Any:
     Raises `InvalidArgument` if the value does not fit the annotation.
     """
     members = _members_of(hint)
+    is_string = len(members) == 1 and _has_only_words(members[0])
     typed = text.encode(errors="surrogatepass")
-    data = as_json(typed, where, is_string=members == [str])
+    data = as_json(typed, where, is_string=is_string)
     is_word = data.startswith(b'"') and b'"' not in typed
     # Many words are valid Base64, and would arrive as other bytes.
     if is_word and any(each in (bytes, bytearray, memoryview) for each in members):
@@ -65,7 +67,13 @@ def read_json(text: str, hint: Any, where: str) -> Any:
             f"{where} takes bytes, as Base64 in double quotes. Nothing was sent. For the bytes of"
             f" this text, write '\"{example}\"'"
         )
-    return _decoded(_codec_of(hint, where), data, where)
+    try:
+        return _decoded(_codec_of(hint, where), data, where)
+    except InvalidArgument as error:
+        if members != [str] or data.startswith(b'"'):
+            raise
+        advice = "Put text that is valid JSON in JSON's double quotes, as in '\"123\"'"
+        raise InvalidArgument(f"{error}. {advice}") from error
 
 
 def read_lines(lines: Iterable[bytes], hint: Any, where: str) -> Iterator[Any]:
@@ -89,6 +97,11 @@ def _decoded(codec: JsonCodec, data: bytes, where: str) -> Any:
         return codec.decode(data)
     except (msgspec.DecodeError, Mismatch, UnicodeDecodeError, RecursionError) as error:
         raise InvalidArgument(f"{where}: {error}") from error
+
+
+def _has_only_words(hint: Any) -> bool:
+    """Return whether mistyped JSON cannot be meant: a choice refuses all text but its own."""
+    return hint is str or get_origin(hint) is Literal or isinstance(hint, EnumType)
 
 
 def _members_of(hint: Any) -> list[Any]:

@@ -21,6 +21,11 @@ def read_value(value: str | None, typed: Sequence[str]) -> bytes:
     """Return the value, or else standard input; raises `ConfigurationError` for an option."""
     if value is None:
         return sys.stdin.buffer.read()
+    if value == "-" and "--" not in typed:
+        raise ConfigurationError(
+            "the value is -. Nothing was stored. To read standard input, leave the value out; to"
+            " store a hyphen, write -- before it"
+        )
     if re.match("--[A-Za-z]", value) and "--" not in typed[: typed.index(value)]:
         raise ConfigurationError(
             f"{value.partition('=')[0]} is not an option of this command. Nothing was stored."
