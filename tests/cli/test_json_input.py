@@ -51,7 +51,7 @@ def test_a_choice_may_be_one_of_pythons_words():
 
 
 def test_the_refusal_of_a_number_for_a_string_names_the_quotes():
-    with pytest.raises(InvalidArgument, match="""got `int`. Put .* '"123"'"""):
+    with pytest.raises(InvalidArgument, match=r"""got `int`\. Put .* '"123"'"""):
         read_json("12345", str, "it")
 
 

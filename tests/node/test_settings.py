@@ -94,6 +94,13 @@ def test_a_file_in_utf_16_is_refused_with_the_remedy(file):
         read_settings(file)
 
 
+def test_an_empty_argument_does_not_turn_off_the_tokens_of_the_file(file):
+    file.write_text('tokens = "tokens.json"')
+
+    with pytest.raises(ConfigurationError, match="tokens is empty in the arguments"):
+        read_settings(file, tokens="")
+
+
 def test_a_harmless_setting_may_be_empty(file):
     file.write_text('replaces = ""\nhttp_listen = ""')
 

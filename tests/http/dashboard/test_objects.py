@@ -11,8 +11,8 @@ from liferaft.http.dashboard.objects import Objects
 from liferaft.recipes import AsyncJobs
 from liferaft.recipes.coordination import Coordination
 from liferaft.recipes.queue import JobQueue
-from tests.http.test_described_records import post
 from liferaft.testing.simulated import SimulatedCluster
+from tests.http.test_described_records import post
 
 
 async def test_readers_follow_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
