@@ -291,8 +291,21 @@ def test_a_future_raises_a_subclass_that_is_false() -> None:
         future.result()
 
 
-def test_a_declared_class_with_a_length_stays_the_same_class() -> None:
-    assert Empty is type(transfer(Empty(), declaring(Empty)))
+class Problems(Exception):
+    def __len__(self) -> int:
+        return len(self.args)
+
+    def __repr__(self) -> str:
+        return f"Problems({' '.join(self.args)})"
+
+
+def test_a_declared_class_with_a_length_stays_the_same_class_unless_it_is_false() -> None:
+    assert Problems is type(transfer(Problems("one"), declaring(Problems)))
+    assert transfer(Problems(), declaring(Problems))
+
+
+def test_the_repr_of_a_declared_class_cannot_control_the_terminal() -> None:
+    assert "\x1b" not in repr(transfer(Problems("\x1b[2J"), declaring(Problems)))
 
 
 def test_a_forged_original_cannot_set_a_special_attribute() -> None:
