@@ -2,6 +2,7 @@
 
 from unittest.mock import AsyncMock, patch
 
+import httpx
 import pytest
 
 import liferaft
@@ -82,6 +83,10 @@ class Greeter:
     def name(self) -> str:
         return self._name
 
+    def rename(self, name: str) -> None:
+        self._name = name
+        raise liferaft.InvalidArgument("too late")
+
 
 async def test_a_call_goes_to_the_addresses_that_the_page_shows_now():
     async with (
@@ -97,3 +102,15 @@ async def test_a_call_goes_to_the_addresses_that_the_page_shows_now():
                 names.append(await post(gateway, "Greeter/name", {}))
 
     assert ["old", "new"] == names
+
+
+async def test_a_refusal_does_not_claim_that_the_method_has_not_run():
+    async with liferaft.aserve(Greeter("old"), "127.0.0.1:0") as server:
+        objects = Objects(liferaft.Client(server.address), History(), shows_data=False)
+        async with (
+            objects.gateway_for("Greeter") as gateway,
+            httpx.AsyncClient(transport=httpx.ASGITransport(gateway)) as http,
+        ):
+            answer = await http.post("http://localhost/Greeter/rename", json={"name": "new"})
+
+    assert "too late. If the method itself has raised this" in answer.json()["detail"]

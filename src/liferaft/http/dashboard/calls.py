@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 from typing_extensions import override
 
-from liferaft.errors import RemoteError
+from liferaft.errors import InvalidArgument, PermissionDenied, RemoteError
 from liferaft.http.gateway import Gateway
 from liferaft.http.problems import Problem
 from liferaft.http.route import Route
@@ -37,6 +37,10 @@ class _OperatorRoute(Route):
             cause = f"{details.exception}: {details.detail}"
         elif isinstance(error, RemoteError):
             cause = RemoteError.__str__(error)  # Only this text always names the class.
+        elif type(error) in (InvalidArgument, PermissionDenied):
+            # The server sends these alike, whether it has refused the call or the method has.
+            caution = "If the method itself has raised this, any changes that it made remain"
+            return replace(details, detail=f"{details.detail.rstrip('.')}. {caution}")
         elif details.detail:
             return details  # An error of liferaft says itself whether anything was executed.
         else:
