@@ -233,6 +233,21 @@ class Head:
     def first(self, numbers: Iterator[int]) -> int:
         return next(numbers)
 
+    def pairs(self, left: Iterator[int], right: Iterator[int]) -> None: ...
+
+    def refuse(self) -> None:
+        raise liferaft.InvalidArgument("not today")
+
+
+@pytest.mark.parametrize(
+    ("words", "message"), [("pairs - -", "several streams"), ("refuse", "not today")]
+)
+def test_a_refusal_without_an_upload_keeps_its_status(words, message, capsys):
+    with liferaft.serve(Head(), "127.0.0.1:0") as server:
+        assert ExitStatus.USAGE == say("call", server.address, *words.split())
+
+    assert message in capsys.readouterr().err
+
 
 @pytest.mark.slow
 @pytest.mark.processes

@@ -79,6 +79,8 @@ async def _call(
         method = remote.method(name)
         positional, named = read_arguments(method, arguments, typed)
         check_arguments(method, positional, named)
+        if len(method.argument_items) > 1:
+            raise InvalidArgument(f"{name} takes several streams, but standard input is only one")
         try:
             # A stream may run for as long as the user wants, so it gets no deadline.
             if method.has_streams:
