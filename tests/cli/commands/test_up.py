@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import signal
+import socket
 import subprocess
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import pytest
 
 from liferaft.cli.commands.up import _Copies
 from liferaft.cli.up_data import UpData
+from liferaft.rpc.transport.address import parse_address
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of
 from tests.docs.pages import wait_until
@@ -61,11 +63,17 @@ def test_up_continues_without_a_removed_node(tmp_path: Path) -> None:
     assert {"n1"} == UpData(tmp_path / "liferaft-data").removed()
 
     shutil.rmtree(tmp_path / "liferaft-data" / "n1")  # The node has said that it is not needed.
-    with up.start(*command, "--json") as process:
+    unused = parse_address(up.address.split(",")[0])
+    with socket.create_server((unused.host, unused.port)), up.start(*command, "--json") as process:
         facts = json.loads(line_of(process))
         assert remaining == facts["address"]
         assert ["n2"] == list(facts["pids"])
-        assert "milk" in up.run("call", "items").stdout
+        assert "milk" in up.run("call", remaining, "items").stdout
+        process.terminate()
+        assert 0 == process.wait(DEADLINE)
+
+    with up.start(*command, "--reset", "--json") as process:
+        assert ["n1", "n2"] == list(json.loads(line_of(process))["pids"])
 
 
 def test_up_refuses_a_port_in_use_and_its_nodes_end_with_it(tmp_path: Path) -> None:
