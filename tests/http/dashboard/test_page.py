@@ -71,6 +71,8 @@ def test_the_page_follows_the_loss_of_the_leader_and_of_the_majority(
         check_view(page)
         page.go_back()
         expect(health).to_contain_text("has no leader")
+        page.get_by_role("button", name="1 h", exact=True).click()
+        expect(page.locator(".band .none:empty").last).to_be_visible()  # too short for a label
         dashboard.kill()
         expect(health).to_contain_text("No current data")
 
