@@ -281,7 +281,8 @@ def _failing_actors(stats: ActorClassStatus, status: ActorsStatus) -> Iterator[P
             text=f"actors of {stats.name} are failing: {count:,} {mails} being retried{named}",
             action=(
                 "read the errors, and correct their cause. If a deployment has renamed or removed"
-                " the method, put it back until its messages and timers have run"
+                " the method, put it back until its messages and timers have run. Let it check the"
+                " state first: a timer that was cancelled only under the new name still runs"
             ),
             command=_command("status", stats.name),
             section="actors-are-failing",
