@@ -99,6 +99,7 @@ def test_an_empty_argument_does_not_turn_off_the_tokens_of_the_file(file):
 
     with pytest.raises(ConfigurationError, match="tokens is empty in the arguments"):
         read_settings(file, tokens="")
+    assert "" == read_settings(file, listen="")["listen"]
 
 
 def test_a_harmless_setting_may_be_empty(file):

@@ -13,7 +13,6 @@ from typing import Protocol
 import pytest
 
 import liferaft
-from liferaft.node.local_cluster import free_addresses
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, line_of
 from tests.support.certificates import Files
@@ -177,10 +176,9 @@ def test_a_server_does_not_take_the_address_of_a_node_by_default(up: Up) -> None
 
 
 def test_a_server_does_not_take_the_address_of_a_node_that_gets_its_peers_elsewhere(up):
-    (address,) = free_addresses(1)
-    up.env |= {"LIFERAFT_ID": "n1", "LIFERAFT_LISTEN": address}
-    with up.start(*LIFERAFT, "serve", "model:model", "--json") as server:
-        assert address != json.loads(line_of(server))["address"]
+    up.env |= {"LIFERAFT_ID": "n1", "LIFERAFT_LISTEN": up.address}
+
+    assert "may be that node's address" in up.run("serve", "model:model").stderr
 
 
 def test_a_server_listens_where_its_file_says(up, tmp_path, socket_path):

@@ -74,10 +74,10 @@ def serve(
         The class, as module:Class. You can also pass module:name to name an existing object, or a
         function that returns the object. Modules are also found in the current directory.
     listen
-        Address to listen on; by default the setting `listen`, unless the settings have a node's
-        `peers` or `id`. Otherwise it is the first configured address, or else 127.0.0.1:7401, so
-        that clients find the server without being given an address. With --register, or if that
-        address belongs to a node, the server takes a free port of 127.0.0.1 instead.
+        Address to listen on; by default the setting `listen`, unless the settings have `peers`.
+        Otherwise it is the first configured address, or else 127.0.0.1:7401, so that clients find
+        the server without being given an address. With --register, or if that address belongs to a
+        node, the server takes a free port of 127.0.0.1 instead.
     register
         Register the server under this name in the cluster at --address, so that clients reach it at
         the address name:NAME. Several servers can share a name. On a secured cluster, this needs
@@ -101,9 +101,14 @@ def serve(
     file = find_config(connection.config)
     given = {"tokens": tokens or None}
     settings = read_sources(file, given, dict.fromkeys(("tokens", "listen", "peers", "id"), str))
-    # These mark the settings of a node, which listens at that address itself.
-    if not listen and settings.keys().isdisjoint(("peers", "id")):
+    # Settings with peers are those of a node, which listens at that address itself.
+    if not listen and "peers" not in settings:
         listen = settings.get("listen", "")
+        if listen and "id" in settings:
+            raise ConfigurationError(
+                f"the settings have a node's `id`, so `listen` ({listen}) may be that node's"
+                " address. Nothing was started. Give this server its address with --listen"
+            )
     if advertise and not (register and listen):
         raise ConfigurationError("--advertise needs --register, and --listen such as 0.0.0.0:7600")
     if reload:
