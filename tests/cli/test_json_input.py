@@ -48,11 +48,15 @@ def test_a_choice_may_be_one_of_pythons_words():
 
     assert "None" == read_json("None", Literal["None", "All"], "it")
     assert level.NONE is read_json("None", level, "it")
+    with pytest.raises(InvalidArgument, match="is not JSON"):
+        read_json("True", level, "it")
 
 
 def test_the_refusal_of_a_number_for_a_string_names_the_quotes():
     with pytest.raises(InvalidArgument, match=r"""got `int`\. Put .* '"123"'"""):
         read_json("12345", str, "it")
+    with pytest.raises(InvalidArgument, match=r"got `int`$"):
+        read_json("12345", list[str], "it")
 
 
 def test_a_byte_order_mark_is_ignored():

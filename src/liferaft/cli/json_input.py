@@ -4,7 +4,7 @@ import base64
 import codecs
 import re
 from collections.abc import Iterable, Iterator
-from enum import EnumType
+from enum import Enum
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 
@@ -56,7 +56,7 @@ def read_json(text: str, hint: Any, where: str) -> Any:
     Raises `InvalidArgument` if the value does not fit the annotation.
     """
     members = _members_of(hint)
-    is_string = len(members) == 1 and _has_only_words(members[0])
+    is_string = members == [str] or any(text in _choices_of(each) for each in members)
     typed = text.encode(errors="surrogatepass")
     data = as_json(typed, where, is_string=is_string)
     is_word = data.startswith(b'"') and b'"' not in typed
@@ -99,9 +99,11 @@ def _decoded(codec: JsonCodec, data: bytes, where: str) -> Any:
         raise InvalidArgument(f"{where}: {error}") from error
 
 
-def _has_only_words(hint: Any) -> bool:
-    """Return whether mistyped JSON cannot be meant: a choice refuses all text but its own."""
-    return hint is str or get_origin(hint) is Literal or isinstance(hint, EnumType)
+def _choices_of(hint: Any) -> list[Any]:
+    """Return the values of an enum or a `Literal`."""
+    if isinstance(hint, type) and issubclass(hint, Enum):
+        return [each.value for each in hint]
+    return list(get_args(hint)) if get_origin(hint) is Literal else []
 
 
 def _members_of(hint: Any) -> list[Any]:
