@@ -304,6 +304,15 @@ def test_a_declared_class_with_a_length_stays_the_same_class_unless_it_is_false(
     assert transfer(Problems(), declaring(Problems))
 
 
+class Unmeasurable(Exception):
+    def __len__(self) -> int:
+        return len(self.args[0])
+
+
+def test_a_declared_class_arrives_although_its_length_fails() -> None:
+    assert isinstance(transfer(Unmeasurable(1), declaring(Unmeasurable)), Unmeasurable)
+
+
 def test_the_repr_of_a_declared_class_cannot_control_the_terminal() -> None:
     assert "\x1b" not in repr(transfer(Problems("\x1b[2J"), declaring(Problems)))
 
