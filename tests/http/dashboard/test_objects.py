@@ -85,7 +85,7 @@ class Greeter:
 
     def rename(self, name: str) -> None:
         self._name = name
-        raise liferaft.InvalidArgument("too late")
+        raise getattr(liferaft, name)("too late")
 
 
 async def test_a_call_goes_to_the_addresses_that_the_page_shows_now():
@@ -96,21 +96,25 @@ async def test_a_call_goes_to_the_addresses_that_the_page_shows_now():
         client = liferaft.Client(old.address)
         objects = Objects(client, History(), shows_data=False)
         names = []
+        interfaces = set()
         for address in (old.address, new.address):
             client.address = address
             async with objects.gateway_for("Greeter") as gateway:
                 names.append(await post(gateway, "Greeter/name", {}))
+            interfaces.add(objects._interfaces["Greeter"][1])
 
     assert ["old", "new"] == names
+    assert 1 == len(interfaces)
 
 
-async def test_a_refusal_does_not_claim_that_the_method_has_not_run():
+@pytest.mark.parametrize("error", ["InvalidArgument", "PermissionDenied"])
+async def test_a_refusal_does_not_claim_that_the_method_has_not_run(error):
     async with liferaft.aserve(Greeter("old"), "127.0.0.1:0") as server:
         objects = Objects(liferaft.Client(server.address), History(), shows_data=False)
         async with (
             objects.gateway_for("Greeter") as gateway,
             httpx.AsyncClient(transport=httpx.ASGITransport(gateway)) as http,
         ):
-            answer = await http.post("http://localhost/Greeter/rename", json={"name": "new"})
+            answer = await http.post("http://localhost/Greeter/rename", json={"name": error})
 
     assert "too late. If the method itself has raised this" in answer.json()["detail"]

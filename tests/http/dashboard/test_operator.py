@@ -2,6 +2,7 @@
 
 import json
 import re
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -77,7 +78,8 @@ from starlette.applications import Starlette
 from starlette.routing import Mount
 from liferaft.http.dashboard import Dashboard
 
-app = Starlette(routes=[Mount("/cluster", Dashboard(sys.argv[1], token="fixed"))])
+dashboard = Dashboard(sys.argv[1], token="fixed", allow_changes=True)
+app = Starlette(routes=[Mount("/cluster", dashboard)])
 uvicorn.run(app, port=int(sys.argv[2]), log_level="error")
 """
 
@@ -169,6 +171,11 @@ def post(url, path, **body):
     base, _, token = url.partition("#token=")
     headers = {"Authorization": f"Bearer {token}"}
     return httpx.post(f"{base}api/{path}", json=body, headers=headers, timeout=60, trust_env=False)
+
+
+def is_listening(host, port):
+    with socket.socket() as probe:
+        return probe.connect_ex((host, port)) == 0
 
 
 def expect_refusal(page: Page, text: str) -> None:
@@ -506,6 +513,13 @@ def test_the_addresses_of_two_clusters_allow_no_change(
         expect_refusal(page, "Give the addresses of only one cluster")
         for path in ("call/JobQueue/quota", "changes/drop-jobs"):
             assert "only one cluster" in post(url, path).json()["detail"]
+
+    (mounted,) = free_addresses(1)
+    host, _, port = mounted.partition(":")
+    with running(sys.executable, "-c", MOUNTED, f"{address},{five_nodes[1]}", port):
+        assert wait_until(lambda: is_listening(host, int(port)))
+        first = post(f"http://{mounted}/cluster/#token=fixed", "call/JobQueue/quota")
+    assert "only one cluster" in first.text
 
 
 def test_changes_and_states_outlive_the_only_node_that_the_dashboard_was_given(

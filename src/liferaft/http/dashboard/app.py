@@ -293,7 +293,7 @@ class Dashboard:
             return [each.id async for each in jobs.dead_letters()]
 
     async def _change(self, request: Request) -> object:
-        self._check_may_change()
+        await self._check_may_change()
         change: _Change = JsonCodec(_Change).decode(await request.body() or b"{}")
         kind = request.path_params["kind"]
         match kind:
@@ -339,12 +339,14 @@ class Dashboard:
 
     async def _call(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass POST /api/call/OBJECT/METHOD to the gateway."""
-        self._check_may_change()
+        await self._check_may_change()
         async with self._objects.gateway_for(scope["path"].rsplit("/", 2)[1]) as gateway:
             await gateway(scope, receive, send)
 
-    def _check_may_change(self) -> None:
+    async def _check_may_change(self) -> None:
         _require(self._allow_changes, "--allow-changes")
+        if not self._history.samples:  # A mounted app begins to record at this request.
+            await self._history.updated.wait()
         if problem := self._history.different_clusters:
             advice = "Give the addresses of only one cluster, and start the dashboard again"
             raise HTTPException(409, f"{problem}. Nothing was done. {advice}")
