@@ -116,7 +116,7 @@ def test_call_takes_the_key_of_an_actor_and_leaves_other_keys_to_the_method(run:
     assert "5" == run("call Cart.add milk --count 3 --key=user:1")
     assert '"ab"' == run("call Cart.name --key a --key b")
     assert "1" == run("call Counter.add --key user:1 milk")
-    assert "null" == run("call KeyValue.get --key YQ==")
+    assert "null" == run("""call KeyValue.get --key '"YQ=="'""")
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ import pytest
 
 from liferaft.cli.commands import queue
 from liferaft.cli.connection import ConnectionOptions
-from liferaft.errors import BadInput
+from liferaft.errors import BadInput, InvalidArgument
 from liferaft.recipes import Fence, Jobs, Session, StaleToken, Store
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of
@@ -303,9 +303,9 @@ def test_a_job_keeps_its_digits_and_put_tells_whether_it_added_one(
 
     assert [True, False] == [json.loads(each)["added"] for each in (first, second)]
     assert taken.endswith('"value":[1e999,0.10]}')
-    with pytest.raises(BadInput, match="not UTF-8"):
+    with pytest.raises(InvalidArgument, match="not UTF-8"):
         queue.put("raw", "\udcff", connection=connection)
-    with pytest.raises(BadInput, match="nested too deeply"):
+    with pytest.raises(InvalidArgument, match="nested too deeply"):
         queue.put("raw", "[" * 1_000_000 + "]" * 1_000_000, connection=connection)
 
 
