@@ -64,8 +64,9 @@ def read_json(text: str, hint: Any, where: str) -> Any:
     if is_word and any(each in (bytes, bytearray, memoryview) for each in members):
         example = shortened(base64.b64encode(typed).decode())
         raise InvalidArgument(
-            f"{where} takes bytes, as Base64 in double quotes. Nothing was sent. For the bytes of"
-            f" this text, write '\"{example}\"'"
+            f"{where} takes bytes, as Base64 in double quotes. Nothing was sent. If this text is"
+            f" Base64, only add those quotes. For the bytes of the text itself, write"
+            f" '\"{example}\"'"
         )
     try:
         return _decoded(_codec_of(hint, where), data, where)
