@@ -50,11 +50,8 @@ def warm(stub, answers):
 def test_queries_see_each_earlier_command_and_outlive_their_node(local_cluster, answers, reads):
     cluster = local_cluster(Tally)
     writer, reader = cluster.connect(Tally), cluster.connect(Tally, reads=reads)
-    for number in range(100):
-        writer.put(str(number), "")
-    assert [] == answers, "commands need the session of the main connection"
     warm(reader, answers)
-    for number in range(100, 200):
+    for number in range(200):
         writer.put(str(number), "")
         assert number + 1 == reader.count(0)
     address = str(connection_of(reader)._book.current)

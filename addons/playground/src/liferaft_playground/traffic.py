@@ -45,6 +45,7 @@ _HIDDEN: Final = (
     "signatures",
     "description",
     "thread_methods",
+    "has_command_lines",
     "terms",
     "traceback",
     "fields",

@@ -7,6 +7,7 @@
 - `lines`: opens and closes the additional connections for plain calls, and keeps calls in order
 - `line_calls`: the frames of a line, and the hand-over of a call to the main connection
 - `thread_calls`: the calls of blocking stubs, on a line or through the event loop
+- `command_calls`: the commands of a blocking stub on a line, with numbers that the session lends
 - `task_calls`: the awaited calls on a line
 - `addresses`: which address to try next, and when
 - `attempts`: attempts to connect, which continue while further ones begin

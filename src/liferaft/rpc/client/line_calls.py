@@ -2,7 +2,8 @@
 
 If a reply is late or the line breaks, the client makes an ordinary call on its main connection,
 which names the copy on the line. The server executes only one of the two (`protocol.last_call`).
-So deadlines, cancellation, repetitions and the end of a server are handled in one place.
+So deadlines, cancellation, repetitions and the end of a server are handled in one place. The
+commands of a replicated object have their own hand-over (`command_calls`).
 """
 
 from time import monotonic
@@ -66,13 +67,15 @@ class Line:
         """Whether too many calls in a row had no reply on the line."""
         return self.number - self._answered_number >= UNANSWERED_MAX
 
-    def next_frame(self, request: CallRequest, metadata: dict[str, str] | None) -> bytes | None:
+    def next_frame(
+        self, request: CallRequest, metadata: dict[str, str] | None, *, acked_below: int = 0
+    ) -> bytes | None:
         """Return the frame of a call, or None if only the main connection can send or refuse it."""
         arguments = request.arguments
         if type(arguments) is not msgspec.Raw or len(arguments) > self._bytes_max:
             return None
         number = self.number + 1
-        head = number, 0, self._object_name, request.method.name
+        head = number, acked_below, self._object_name, request.method.name
         frame = encode(wire.Call(*head, request.time_left, arguments, metadata))
         size_bytes = len(frame)
         if size_bytes > self._bytes_max or (

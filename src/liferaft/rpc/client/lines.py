@@ -1,11 +1,12 @@
 """The lines of a stub: additional connections to its server, each for one plain call at a time.
 
 Passing a call to an event loop and its reply back costs more than the rest of a small call, at each
-end. So a stub that makes quick calls adds lines to its *main connection*, in three pools:
+end. So a stub that makes quick calls adds lines to its *main connection*, in four pools:
 
     pool          the client's end            the server's end
     `_threads`    the calling thread          the object's thread
-    `_loop`       the calling thread          the event loop, for `async def` methods and nodes
+    `_loop`       the calling thread          the event loop, for `async def` methods and queries
+    `_commands`   the calling thread          the event loop of a leader; see `command_calls`
     `_tasks`      the event loop, for tasks   the object's thread
 
 `Lines` opens and closes them, and keeps a call on a line from overtaking an earlier frame on the
@@ -22,6 +23,7 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 
 from liferaft.errors import ConnectionLost, LiferaftError, ProtocolError
+from liferaft.rpc.client.command_calls import Loan
 from liferaft.rpc.client.line_calls import PATIENCE, Line
 from liferaft.rpc.client.task_calls import TaskLine
 from liferaft.rpc.client.thread_calls import ThreadCall, ThreadLine
@@ -51,7 +53,8 @@ OPEN_AFTER: Final = 4
 """A line is opened when this many calls have found none, so a stub for one call opens none."""
 
 ALONE_AFTER: Final = 3
-"""Tasks use their line after this many calls in a row that have overlapped with no other."""
+"""Tasks and commands use their line after this many calls in a row that have overlapped with no
+other. Calls that overlap are cheaper on the main connection, where they share reads and writes."""
 
 TIME_LEFT_MIN: Final = 2 * PATIENCE
 """A call with less time uses the main connection, which learns why a call waits."""
@@ -96,7 +99,10 @@ class Lines:
         self._event_loop = asyncio.get_running_loop()
         self._threads = _Pool[ThreadLine](THREAD_LINES_MAX)
         self._loop = _Pool[ThreadLine](THREAD_LINES_MAX)
+        self._commands = _Pool[ThreadLine](1)
         self._tasks = _Pool[TaskLine](1)
+        self._pools: tuple[_Pool[Any], ...] = self._threads, self._loop, self._commands, self._tasks
+        self._loan: Loan | None = None
         handshake = calls.handshake
         self._pool_of = {
             name: self._threads if name in (handshake.thread_methods or ()) else self._loop
@@ -104,9 +110,12 @@ class Lines:
             if method.fits_line and method.key not in handshake.adapters.calls
         }
         if handshake.is_durable:
-            # Only the session of the main connection lets a command survive a change of leader.
-            queries = (name for name, pool in self._pool_of.items() if pool is self._threads)
-            self._pool_of = dict.fromkeys(queries, self._loop)
+            queries = handshake.thread_methods or ()
+            self._pool_of = {
+                name: self._loop if name in queries else self._commands
+                for name in self._pool_of
+                if name in queries or handshake.has_command_lines
+            }
         # Once the server has answered a call from this number on, it has all earlier frames.
         self._barrier = calls.session.next_number
         self._is_clear = False
@@ -115,9 +124,13 @@ class Lines:
         self._idle_timer: asyncio.TimerHandle | None = None
 
     @property
+    def _thread_lines(self) -> tuple[ThreadLine, ...]:
+        return *self._threads.lines, *self._loop.lines, *self._commands.lines
+
+    @property
     def running_count(self) -> int:
         """The number of calls on lines that the main connection does not know."""
-        calls = [line.user.get(0) for line in (*self._threads.lines, *self._loop.lines)]
+        calls = [line.user.get(0) for line in self._thread_lines]
         count = sum(call is not None and call.driver is None for call in calls)
         return count + sum(line.running is not None for line in self._tasks.lines)
 
@@ -137,8 +150,10 @@ class Lines:
             for line in pool.lines:
                 if line.user.setdefault(0, call) is call:
                     call.line = line
-                    answer: Outcome | None = line.exchange(call)
-                    return answer
+                    if pool is not self._commands:
+                        return line.exchange(call)
+                    loan = self._loan
+                    return None if loan is None else loan.exchange(line, call)
         pool.misses += 1
         return None
 
@@ -157,7 +172,8 @@ class Lines:
 
     def give_up(self, call: ThreadCall) -> None:
         """Cancel the call of a thread that was interrupted, and close its line."""
-        for line in (*self._threads.lines, *self._loop.lines):
+        self._end_loan()
+        for line in self._thread_lines:
             if line.user.get(0) is call:
                 if call.copy is not None:
                     call.begin(self._driver)
@@ -166,6 +182,13 @@ class Lines:
                 self._discard(line)
         call.cancel()
         self.interrupted.discard(call)
+
+    def continue_command(self, call: ThreadCall) -> None:
+        """Take over a call from its thread, if it has been on the line for commands."""
+        if call.line in self._commands.lines:
+            self._end_loan()
+            if call.pending is not None and not call.done():
+                self._driver.continue_adopted(call.pending, call.line_answer)
 
     def line_for(self, request: CallRequest) -> TaskLine | None:
         """See `LinePool`."""
@@ -192,8 +215,15 @@ class Lines:
             request.arguments = method.arguments.encode(values)
         return line
 
+    def note_start(self) -> None:
+        """See `LinePool`."""
+        if self._commands.lines or self._loan is not None:
+            self._end_loan()
+            self._alone_count = 0 if self._calls.session.pending else self._alone_count + 1
+
     def keep_order(self) -> None:
         """See `LinePool`."""
+        self._end_loan()
         for line in self._tasks.lines:
             line.hand_over()
         self._is_clear = False
@@ -207,9 +237,11 @@ class Lines:
             self._barrier = self._calls.session.next_number
             return
         self._is_clear |= call.number >= self._barrier
+        if self._commands.lines and self._alone_count >= ALONE_AFTER:
+            self._lend_numbers()
         now = self._event_loop.time()
         if self._opening is None and now >= self._next_attempt_at:
-            for pool in (self._threads, self._loop, self._tasks):
+            for pool in self._pools:
                 if now - call.made_at > PATIENCE / 2:
                     pool.misses = 0  # Such a call would often be handed over.
                 elif pool.misses >= OPEN_AFTER and len(pool.lines) < pool.size:
@@ -225,19 +257,32 @@ class Lines:
     def close(self) -> asyncio.Task[None] | None:
         """End all lines, and hand over their calls. Return the task that was opening a line."""
         self._is_clear = False
+        self._end_loan()
         if self._opening is not None:
             self._opening.cancel()
         if self._idle_timer is not None:
             self._idle_timer.cancel()
         for task_line in self._tasks.lines:
             task_line.close()
-        for line in (*self._threads.lines, *self._loop.lines):
+        for line in self._thread_lines:
             line.is_closing = True
             if (call := line.user.get(0)) is not None and call.copy is not None:
                 call.begin(self._driver)
             line.socket.shut_down()
             self._discard(line)
         return self._opening
+
+    def _lend_numbers(self) -> None:
+        calls = self._calls
+        # A waiting query needs a new number whenever it must be sent again.
+        is_idle = not calls.session.pending and not calls.waiting.calls
+        if is_idle and self._loan is None and self._driver.is_bound:
+            self._loan = Loan(calls.session)
+
+    def _end_loan(self) -> None:
+        if (loan := self._loan) is not None:
+            self._loan = None
+            loan.end(self._driver)
 
     def _discard(self, line: ThreadLine) -> None:
         """Close a line, unless a thread uses it."""
@@ -246,8 +291,7 @@ class Lines:
             self._forget(line)
 
     def _forget(self, line: Line) -> None:
-        pools: tuple[_Pool[Any], ...] = (self._threads, self._loop, self._tasks)
-        for pool in pools:
+        for pool in self._pools:
             pool.lines = tuple(each for each in pool.lines if each is not line)
         self._pause(PAUSE_AFTER_BREAK)
 
@@ -259,15 +303,14 @@ class Lines:
         for task_line in self._tasks.lines:
             if task_line.answered_at < idle_before and task_line.running is None:
                 task_line.close()
-        for line in (*self._threads.lines, *self._loop.lines):
+        for line in self._thread_lines:
             if line.answered_at < idle_before:
                 self._discard(line)
         self._idle_timer = None
         self._watch_idle()
 
     def _watch_idle(self) -> None:
-        has_lines = self._threads.lines or self._loop.lines or self._tasks.lines
-        if has_lines and self._idle_timer is None:
+        if any(pool.lines for pool in self._pools) and self._idle_timer is None:
             self._idle_timer = self._event_loop.call_later(IDLE_MAX, self._close_idle)
 
     async def _open(self, pool: _Pool[Any]) -> None:
@@ -278,8 +321,12 @@ class Lines:
                 transport = await self._connect()
                 transport.start(handshake := _Handshake())
                 transport.send(encode(calls.handshake.hello(calls.session.session_id)))
-                has_thread = pool is not self._loop
-                transport.send(encode(wire.Attach(calls.handshake.object_name, has_thread)))
+                attach = wire.Attach(
+                    calls.handshake.object_name,
+                    has_thread=pool in (self._threads, self._tasks),
+                    is_for_commands=pool is self._commands,
+                )
+                transport.send(encode(attach))
                 name = await handshake.name
             assert isinstance(transport, StreamTransport), "only the system's network has lines"
             pool.lines += (self._line_on(transport, name, pool),)

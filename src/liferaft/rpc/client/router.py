@@ -240,6 +240,8 @@ class Router(Connection):
             del call
 
     def _begin(self, call: ThreadCall, chosen: ClientConnection) -> None:
+        if chosen.lines is not None and call.line is not None:
+            chosen.lines.continue_command(call)
         # A call that was sent stays with its server. Otherwise that server may have left meanwhile.
         is_current = chosen in self.connections and (chosen.is_bound or not self._is_balanced)
         if call.copy is not None or is_current:

@@ -78,7 +78,7 @@ class Owner(Protocol):
     connections: "ConnectionTable[ServedConnection]"
     sessions: SessionTable
     lines: LineTable
-    query_lines: "dict[ServedConnection, ServedConnection]"
+    node_lines: "dict[ServedConnection, ServedConnection]"
     withheld: WithheldLog
 
     @property
@@ -98,7 +98,7 @@ class Owner(Protocol):
     def remove(self, served: "ServedConnection") -> None:
         """Remove a closed connection from the tables."""
 
-    def close_query_lines(self, main: "ServedConnection") -> None:
+    def close_node_lines(self, main: "ServedConnection") -> None:
         """End the lines to replicated objects that belong to a main connection."""
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
@@ -232,7 +232,7 @@ class ServedConnection:
         self._handshake_timer.cancel()
         if self._with_lines:
             self._server.lines.close(lambda line: line.main is self._protocol)
-        self._server.close_query_lines(self)
+        self._server.close_node_lines(self)
 
     def send(self, frame: CallFrame) -> None:
         """Send a frame. If the connection is closed, the client reconnects and resends."""
@@ -303,10 +303,10 @@ class ServedConnection:
         transport = self.transport
         self._is_attached = True
         main = self._main()
-        if main is not None and (name := main.new_query_line(frame.object, self._protocol)):
+        if main is not None and (name := main.new_node_line(frame, self._protocol)):
             self._handshake_timer.cancel()
             server.connections.note_established(self)
-            server.query_lines[self] = main
+            server.node_lines[self] = main
             self.send(encode(wire.Attached(name)))
             return
         line = None if main is None else main.new_line(frame.object)
@@ -350,22 +350,23 @@ class ServedConnection:
             return ServedLine(self._protocol, dispatcher, server.lines)
         return None
 
-    def new_query_line(self, name: str, line: RpcProtocol) -> str:
-        """Let `line` query a replicated object, and return its name; or "" if that is not allowed.
+    def new_node_line(self, frame: wire.Attach, line: RpcProtocol) -> str:
+        """Let `line` call a replicated object, and return its name; or "" if that is not allowed.
 
-        The name takes the place of the line's session, because the line numbers its calls itself.
+        A line for queries numbers its calls itself, so its name takes the place of its session.
         """
-        owners = list(self._server.query_lines.values())
+        owners = list(self._server.node_lines.values())
         count_max = min(LINES_MAX, self._server.connections.spare_count // 2)
-        dispatcher = self._protocol.bound.get(name)
+        dispatcher = self._protocol.bound.get(frame.object)
         has_room = len(owners) < count_max and owners.count(self) < CLIENT_LINES_MAX
         if not has_room or dispatcher is None or not dispatcher.is_durable:
             return ""
         line_name = new_line_name()
-        line.session = line_name.encode()
+        if not frame.is_for_commands:
+            line.session = line_name.encode()
         line.main = self._protocol
         line.budget = self._protocol.budget
-        line.bind(name, dispatcher)
+        line.bind(frame.object, dispatcher)
         return line_name
 
     def _bind(self, frame: wire.Bind) -> None:
@@ -439,7 +440,14 @@ class ServedConnection:
                 methods = dispatcher.interface.methods
                 thread_methods = tuple(key for key, each in methods.items() if each.is_query)
             answer: wire.Frame = wire.Bound(
-                asked, name, is_durable, epoch, description, cluster, thread_methods
+                asked,
+                name,
+                is_durable,
+                epoch,
+                description,
+                cluster,
+                thread_methods,
+                has_command_lines=is_durable,
             )
         except InterfaceMismatch as error:
             answer = wire.Unbound(asked, "mismatch", str(error))

@@ -1,0 +1,113 @@
+"""Mutants of the commands on a line, each of which must run exactly once."""
+
+from tests.mutation.mutant import Edit, Mutant
+
+TAKING_TURNS = "test_commands_on_a_line_and_on_the_main_connection_take_turns"
+LOST_REPLY = "test_a_command_whose_reply_is_lost_runs_once"
+MAY_HAVE_RUN = "test_a_command_that_was_on_its_line_never_counts_as_not_executed"
+
+THREAD = (
+    Mutant(
+        "send_a_command_after_the_end_of_its_loan",
+        Edit("Loan.exchange", "self._is_ended", "False"),
+        test="test_a_thread_sends_nothing_after_the_end_of_its_loan",
+    ),
+    Mutant(
+        "use_a_lent_number_twice",
+        Edit("Loan.exchange", "self._last_number = number", "None"),
+        test=TAKING_TURNS,
+    ),
+    Mutant(
+        "finish_an_adopted_command_in_its_thread",
+        Edit("Loan.exchange", "self._unanswered.pop(number, None) is not None", "True"),
+        test="test_the_loop_takes_the_reply_of_an_adopted_command_from_its_thread",
+    ),
+    Mutant(
+        "raise_the_end_of_a_session_from_a_line",
+        Edit("Loan.exchange", "type(answer) is wire.Reply", "answer is not None"),
+        test="test_a_command_that_meets_an_expired_session_runs_in_a_new_one",
+    ),
+    Mutant(
+        "keep_a_line_whose_command_had_no_answer",
+        Edit("Loan.exchange", "line.is_broken |= answer is None", "None"),
+        test="test_a_line_is_closed_if_its_command_had_no_answer",
+    ),
+    Mutant(
+        "acknowledge_no_reply_on_a_line",
+        Edit(
+            "Loan.exchange",
+            "line.next_frame(call.request, None, acked_below=number)",
+            "line.next_frame(call.request, None)",
+        ),
+        test="test_each_command_acknowledges_the_earlier_replies",
+    ),
+)
+
+LOOP = (
+    Mutant(
+        "take_back_the_number_of_an_answered_command",
+        Edit("Loan.end", "number + 1", "number"),
+        test=TAKING_TURNS,
+    ),
+    Mutant(
+        "give_an_adopted_command_a_new_number",
+        Edit("Loan.end", "self._session.skip_to(number)", "self._session.skip_to(number + 1)"),
+        test=LOST_REPLY,
+    ),
+    Mutant(
+        "begin_an_adopted_command_again",
+        Edit("Loan.end", "call.driver = driver", "None"),
+        test=LOST_REPLY,
+    ),
+    Mutant(
+        "forget_the_age_of_an_adopted_command",
+        Edit("Loan.end", "monotonic() - command.sent_at", "0.0"),
+        test="test_a_command_is_not_repeated_in_a_new_session_if_it_may_have_run",
+    ),
+    Mutant(
+        "forget_a_suspension_during_a_command",
+        Edit(
+            "OutgoingCalls.adopt",
+            "self._suspended_before = suspended",
+            "self._suspended_before = self._suspended()",
+        ),
+        test="test_a_command_is_not_repeated_in_a_new_session_after_the_machine_has_slept",
+    ),
+    Mutant(
+        "count_an_adopted_command_as_unsent",
+        Edit("OutgoingCalls.adopt", "call.sent_count = 1", "None"),
+        test=MAY_HAVE_RUN,
+    ),
+    Mutant(
+        "start_a_call_during_a_loan",
+        Edit("Lines.note_start", "self._end_loan()", "None"),
+        test=TAKING_TURNS,
+    ),
+    Mutant(
+        "keep_a_loan_after_the_end_of_its_connection",
+        Edit("Lines.close", "self._end_loan()", "None"),
+        test=MAY_HAVE_RUN,
+    ),
+    Mutant(
+        "keep_the_loan_of_an_interrupted_thread",
+        Edit("Lines.give_up", "self._end_loan()", "None"),
+        test="test_an_interrupted_command_is_not_sent_later",
+    ),
+    Mutant(
+        "lend_the_numbers_while_a_call_is_pending",
+        Edit("Lines._lend_numbers", "not calls.session.pending", "True"),
+        test="test_the_numbers_are_not_lent_while_a_call_is_pending",
+    ),
+    Mutant(
+        "lend_the_numbers_while_a_query_waits",
+        Edit("Lines._lend_numbers", "not calls.waiting.calls", "True"),
+        test="test_no_command_uses_the_line_while_a_query_waits",
+    ),
+    Mutant(
+        "send_commands_on_a_line_to_an_old_node",
+        Edit("Lines.__init__", "handshake.has_command_lines", "True"),
+        test="test_a_node_of_an_earlier_release_gets_no_command_on_a_line",
+    ),
+)
+
+MUTANTS = (*THREAD, *LOOP)
