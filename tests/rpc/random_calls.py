@@ -66,6 +66,9 @@ REQUIRED = (
 )
 """A run proves little if one of these counts is zero."""
 
+UNKNOWN = liferaft.OutcomeUnknown | asyncio.CancelledError | KeyboardInterrupt | None
+"""After these outcomes, a call may or may not have run."""
+
 EXPECTED_ERRORS = re.compile(
     r"does not declare.*ValueError: <\d+ \d+>|one_way raised.*the server was stopped", re.DOTALL
 )
@@ -131,11 +134,12 @@ class Ledger:
         elif isinstance(outcome, liferaft.RemoteError):
             has_run = True
             is_right = call.error == "undeclared" and outcome.remote_message == call.text
-        elif isinstance(outcome, liferaft.OutcomeUnknown | asyncio.CancelledError | None):
+        elif isinstance(outcome, UNKNOWN):
             is_right = True
         else:
             has_run = False
             promises = liferaft.Unreachable | liferaft.Overloaded | liferaft.DeadlineExceeded
+            promises |= liferaft.NoLeader
             is_right = isinstance(outcome, promises)
         if not is_right:
             self.faults.append(f"wrong outcome: {call} got {outcome!r:.300}")
@@ -437,6 +441,12 @@ def _episode(random, count, tls, ledger, line_ports):
     ledger.settle()
 
 
+def wrapped(cls, name, wrapper):
+    """Return a patch that calls `wrapper` with the original method and its arguments."""
+    original = getattr(cls, name)
+    return mock.patch.object(cls, name, lambda *arguments: wrapper(original, *arguments))
+
+
 @contextlib.contextmanager
 def _watching_lines(random, ledger):
     """Count what happens on lines, and break some. Yield the local ports of all lines."""
@@ -474,10 +484,6 @@ def _watching_lines(random, ledger):
         original(socket, *arguments)
         ports.add(socket._socket.getsockname()[1])
 
-    def wrapped(cls, name, wrapper):
-        original = getattr(cls, name)
-        return mock.patch.object(cls, name, lambda *arguments: wrapper(original, *arguments))
-
     with (
         wrapped(Line, "receive", receive),
         wrapped(LineCopy, "hand_over", hand_over),
@@ -491,7 +497,7 @@ def _watching_lines(random, ledger):
 
 
 @contextlib.contextmanager
-def _watching_errors(ledger):
+def watching_errors(ledger):
     """Make a fault of each unexpected error in the log, and of each crashed thread."""
 
     class Handler(logging.Handler):
@@ -533,7 +539,7 @@ def run(calls, seed):
     before = _resources()
     with (
         tempfile.TemporaryDirectory() as directory,
-        _watching_errors(ledger),
+        watching_errors(ledger),
         _watching_lines(Random(seed), ledger) as line_ports,
     ):
         make_authority(Path(directory), name="random calls")
@@ -551,17 +557,20 @@ def run(calls, seed):
     return ledger
 
 
+def report(ledger, required, seed):
+    """Print the counts and the faults of a run, and return its exit status."""
+    faults = ledger.faults + [f"no {name}" for name in required if not ledger.counts[name]]
+    counts = [f"{count:9,} {name}" for name, count in sorted(ledger.counts.items())]
+    print(*counts, *faults[:20], f"seed {seed}: {len(faults)} faults", sep="\n")  # noqa: T201
+    return 1 if faults else 0
+
+
 def main(arguments):
     parser = argparse.ArgumentParser(prog="python -m tests.rpc.random_calls", description=__doc__)
     parser.add_argument("--calls", type=int, default=200_000)
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args(arguments)
-    ledger = run(options.calls, options.seed)
-    faults = ledger.faults + [f"no {name}" for name in REQUIRED if not ledger.counts[name]]
-    report = [f"{count:9,} {name}" for name, count in sorted(ledger.counts.items())]
-    report += [*faults[:20], f"seed {options.seed}: {len(faults)} faults"]
-    print("\n".join(report))  # noqa: T201
-    return 1 if faults else 0
+    return report(run(options.calls, options.seed), REQUIRED, options.seed)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,8 @@ A run starts a local cluster of `liferaft node` processes and client processes t
   `actors` moves money between `accounts` during faults or deployments, and counts the `blobs` that
   survive a power cut.
   `large_state` damages, replaces and restores nodes that hold gigabytes of actors.
-- `user_class` is the to-do list that the nodes host.
+- `user_class` is the to-do list that the nodes host. They have `short_sessions`, and every second
+  round has a `secure_cluster`.
 - Clients: `client_pool` starts the `client` processes. Each writes a `history`, which `checks`
   verifies.
 - System tools: `strace` makes system calls fail, `loop_disk` is a file system that can lose power,

@@ -90,7 +90,7 @@ def chaos(
     clients
         Number of clients, one process each.
     seed
-        Random seed; it decides which fault is injected when.
+        Random seed; it decides which fault is injected when. A round with an even seed uses TLS.
     faults
         Inject only these faults, separated by commas. They are listed below.
     sweep

@@ -20,11 +20,16 @@ import liferaft
 from liferaft.errors import LiferaftError, Refused, RemoteError, Unreachable
 from liferaft.node.child import watch_stdin_in_thread
 from liferaft.recipes.todo import Todo
+from liferaft.rpc.client.command_calls import Loan
+from liferaft.rpc.client.thread_calls import ThreadCall, ThreadLine
 from liferaft.rpc.runtime.stub import wait_log
 from liferaft.rpc.transport.base import Network
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.transport.system import SystemNetwork
+from liferaft.rpc.wire.frames import Reply
+from tools.chaos import short_sessions
 from tools.chaos.history import CallEvent, Recorder, Value
+from tools.chaos.secure_cluster import tls_of
 
 CALL_TIMEOUT: Final = 5.0
 """Timeout in seconds for each call.
@@ -58,7 +63,7 @@ class ClientOptions(msgspec.Struct, frozen=True):
     address: str
     history: str
     seed: int
-    leak: Leak
+    leak: Leak | None
 
 
 class KeyValueStore(Protocol):
@@ -144,7 +149,10 @@ def main() -> None:
     options = msgspec.json.decode(sys.argv[1], type=ClientOptions)
     told_to_stop = threading.Event()
     watch_stdin_in_thread(told_to_stop)
-    network = LeakyNetwork(SystemNetwork(), seed=options.seed, outgoing=options.leak)
+    setattr(*short_sessions.CLIENT_LIMIT)
+    network: Network = SystemNetwork(tls=tls_of(Path(options.history).parent))
+    if options.leak is not None:
+        network = LeakyNetwork(network, seed=options.seed, outgoing=options.leak)
     random = random_module.Random(options.seed)
     stubs = _connect_with_retries(options.address, network, told_to_stop)
     if stubs is None:
@@ -153,13 +161,33 @@ def main() -> None:
     print("connected", flush=True)
     recorder = Recorder(Path(options.history))
     try:
-        client = ChaosClient(options.number, store, todo, random=random, record=recorder.record)
+        record = _marking_lines(recorder.record)
+        client = ChaosClient(options.number, store, todo, random=random, record=record)
         while not told_to_stop.wait(random.uniform(0, PAUSE_MAX)):
             client.act()
     finally:
         recorder.close()
         for stub in stubs:
             liferaft.close(stub)
+
+
+def _marking_lines(record: Callable[[CallEvent], None]) -> Callable[[CallEvent], None]:
+    """Return a function like `record`, which sets `is_from_line`."""
+    exchange = Loan.exchange
+    reply = None
+
+    def watched(loan: Loan, line: ThreadLine, call: ThreadCall) -> Reply | None:
+        nonlocal reply
+        reply = exchange(loan, line, call)
+        return reply
+
+    def marked(event: CallEvent) -> None:
+        nonlocal reply
+        record(msgspec.structs.replace(event, is_from_line=reply is not None))
+        reply = None
+
+    Loan.exchange = watched  # type: ignore[method-assign, assignment] # A stub does not tell.
+    return marked
 
 
 def _connect_with_retries(

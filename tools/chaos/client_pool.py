@@ -1,7 +1,8 @@
 """Starts and stops the client processes, and reads the histories that they write."""
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +19,8 @@ FINISH_TIMEOUT: Final = 6 * CALL_TIMEOUT
 HISTORIES: Final = "history-*.ndjson"
 
 LEAK: Final = Leak(loss=0.02, delay_max=0.002, duplicate=0.02)
-"""Permanent faults on each client's connections: lost answers and duplicated calls."""
+"""Permanent faults on the connections of every second client: lost answers and duplicated calls.
+The other clients have the default network, because only that has lines."""
 
 
 class ClientPool:
@@ -55,7 +57,7 @@ class ClientPool:
             address=self._address,
             history=str(self.history_file(number)),
             seed=self._seed * 1000 + number,
-            leak=LEAK,
+            leak=LEAK if number % 2 else None,
         )
         encoded = msgspec.json.encode(options).decode()
         self._children[number] = await ChildProcess.start(
@@ -67,6 +69,16 @@ class ClientPool:
         """Kill a client, possibly during a call, and start another."""
         await self._children.pop(number).kill()
         await self._start_one()
+
+    @contextmanager
+    def paused(self, number: int) -> Iterator[None]:
+        """Freeze a client with SIGSTOP while the block runs."""
+        child = self._children[number]
+        child.pause()
+        try:
+            yield
+        finally:
+            child.resume()
 
     async def finish(self) -> tuple[str, ...]:
         """Let all clients finish their calls and exit; return a sentence for each that failed."""
@@ -86,6 +98,10 @@ class ClientPool:
     def calls(self) -> list[Call]:
         """Return all calls of all clients that may have been executed."""
         return [call for file in self._files() for call in calls_of(read_events(file))]
+
+    def count_line_commands(self) -> int:
+        """Return how many commands have had their replies on lines."""
+        return sum(event.is_from_line for file in self._files() for event in read_events(file))
 
     def _files(self) -> Sequence[Path]:
         return sorted(self._directory.glob(HISTORIES))

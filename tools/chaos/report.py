@@ -19,7 +19,8 @@ class RoundReport(msgspec.Struct, frozen=True):
     `doubts` are checks that reached their time or memory limit. `faults` counts the faults of each
     kind that took effect, and `skipped` has the reason for each kind that was skipped. `operations`
     counts the calls by function, and those "without an answer". `longest_gap` is the longest time
-    without an acknowledged write, less the part of it in which no majority ran.
+    without an acknowledged write, less the part of it in which no majority ran. `line_commands`
+    counts the commands whose replies came on a line.
     """
 
     options: ChaosOptions
@@ -33,6 +34,7 @@ class RoundReport(msgspec.Struct, frozen=True):
     items: int
     digests: dict[NodeId, str]
     seconds: float
+    line_commands: int
 
 
 class ChaosReport(msgspec.Struct, frozen=True):
@@ -165,6 +167,7 @@ def _round_sentences(report: ChaosReport) -> tuple[str, ...]:
         f"Faults survived: {sum(report.faults.values())} ({faults}).",
         *(f"Not tried: {name}, because {reason}." for name, reason in report.skipped.items()),
         f"Operations: {sum(report.operations.values())} ({operations}).",
+        f"Commands on lines: {sum(each.line_commands for each in report.rounds)}.",
         f"Longest time with a running majority and no write: {report.longest_gap:.2f} s.",
         *(f"UNDECIDED: {doubt}" for doubt in report.doubts),
         *_end(report.problems, sum(each.seconds for each in report.rounds)),

@@ -19,6 +19,7 @@ ROUND = RoundReport(
     items=10,
     digests={"n1": "d"},
     seconds=60.0,
+    line_commands=4,
 )
 BROKEN = msgspec.structs.replace(
     ROUND, options=ChaosOptions(seed=8), problems=("n1 lost it",), longest_gap=4.0
@@ -62,6 +63,7 @@ def test_the_report_of_a_round_lists_injected_and_skipped_faults() -> None:
         "Faults survived: 2 (2 kill, 0 power).",
         "Not tried: full, because mounting file systems needs root.",
         "Operations: 11 (10 add, 1 without an answer).",
+        "Commands on lines: 4.",
         "Longest time with a running majority and no write: 1.23 s.",
         "Violations: 0, in 60 s.",
     ) == sentences(summed([ROUND]))

@@ -8,6 +8,7 @@ from liferaft.errors import LiferaftError
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
 from tools.chaos.faults.context import Fault, FaultContext, Lane, becomes_true
+from tools.chaos.short_sessions import IDLE_MAX
 from tools.processes import children_of, has_ended
 
 CHILD_TIMEOUT: Final = 10.0
@@ -164,6 +165,20 @@ async def _kill_client(context: FaultContext) -> bool:
     return True
 
 
+async def _expire_session(context: FaultContext) -> bool:
+    """Pause a client until its sessions may be removed, and start one that removes them."""
+    pool = context.client_pool
+    if len(pool.numbers) < 2:
+        return False
+    paused, replaced = context.random.sample(pool.numbers, 2)
+    with pool.paused(paused):
+        context.log(f"client {paused} is paused with SIGSTOP until its sessions expire")
+        await context.hold(IDLE_MAX, IDLE_MAX)
+        await pool.replace(replaced)
+        await context.hold(1.0, 1.5)
+    return True
+
+
 FAULTS: Final = (
     Fault("kill", Lane.NODES, "SIGKILL of a node, half the time the leader", _kill),
     Fault(
@@ -178,4 +193,5 @@ FAULTS: Final = (
     Fault("pause", Lane.NODES, "SIGSTOP and SIGCONT of one or more nodes", _pause),
     Fault("starve", Lane.NODES, "a tenth of a core for one or more nodes", _starve),
     Fault("kill-client", Lane.LINKS, "SIGKILL of a client in the middle of a call", _kill_client),
+    Fault("expire", Lane.LINKS, "SIGSTOP of a client until its sessions expire", _expire_session),
 )
