@@ -110,8 +110,12 @@ class Writer:
 
         return core_of(self.stub).runner.run(run())
 
+    def executed(self):
+        self.add()  # A query could overtake a second copy, but a command cannot.
+        return self.stub.read()
+
     def check(self):
-        numbers = self.stub.read()
+        numbers = self.executed()
         assert len(numbers) == len(set(numbers)), "a command ran twice"
         assert set(self.acknowledged) <= set(numbers), "an acknowledged command is missing"
 
@@ -212,7 +216,7 @@ def test_commands_on_a_line_and_on_the_main_connection_take_turns(writer):
         with liferaft.deadline(TIMEOUT), mock.patch.object(lines, "TIME_LEFT_MIN", 2 * TIMEOUT):
             writer.add()
         writer.warm()
-    assert writer.acknowledged == writer.stub.read()
+    assert writer.executed() == writer.acknowledged
 
 
 def test_a_thread_sends_nothing_after_the_end_of_its_loan(writer):
@@ -228,13 +232,13 @@ def test_a_thread_sends_nothing_after_the_end_of_its_loan(writer):
     ):
         writer.add()
     assert not send.called
-    assert writer.acknowledged == writer.stub.read()
+    assert writer.executed() == writer.acknowledged
 
 
 def test_a_command_whose_reply_is_lost_runs_once(writer):
     with writer.instead_of_sending(lambda send: send() and None):
         writer.add()
-    assert writer.acknowledged == writer.stub.read()
+    assert writer.executed() == writer.acknowledged
 
 
 def test_a_line_is_closed_if_its_command_had_no_answer(writer):
@@ -242,14 +246,14 @@ def test_a_line_is_closed_if_its_command_had_no_answer(writer):
     with writer.instead_of_sending(lambda _: None):
         writer.add()
     until(lambda: line not in writer.connection.lines._commands.lines)
-    assert writer.acknowledged == writer.stub.read()
+    assert writer.executed() == writer.acknowledged
 
 
 def test_a_command_without_an_answer_is_repeated_at_once(writer):
     writer.connection._calls.round_trip.interval = 10 * TIMEOUT
     with writer.instead_of_sending(lambda _: None):
         writer.add()
-    assert writer.acknowledged == writer.stub.read()
+    assert writer.executed() == writer.acknowledged
 
 
 def test_the_loop_takes_the_reply_of_an_adopted_command_from_its_thread(writer, monkeypatch):
@@ -269,7 +273,7 @@ def test_the_loop_takes_the_reply_of_an_adopted_command_from_its_thread(writer, 
 def test_a_declared_exception_arrives_and_its_command_runs_once(writer):
     with writer.instead_of_sending(lambda send: send()), pytest.raises(KeyError, match="-1"):
         writer.stub.add_and_fail(-1)
-    assert [*writer.acknowledged, -1] == writer.stub.read()
+    assert 1 == writer.executed().count(-1)
 
 
 def failure_on(line, error):
@@ -281,7 +285,7 @@ def test_the_refusal_of_the_only_copy_is_raised(writer):
     refuse = writer.instead_of_sending(lambda _: failure_on(writer.line, error))
     with refuse, pytest.raises(liferaft.Overloaded):
         writer.add()
-    assert writer.acknowledged == writer.stub.read()
+    assert writer.executed() == writer.acknowledged
 
 
 def expired(line):
@@ -296,7 +300,7 @@ def test_a_command_that_meets_an_expired_session_runs_in_a_new_one(writer, monke
     with writer.instead_of_sending(lambda _: expired(writer.line)):
         writer.add()
     assert session is not writer.connection._calls.session
-    assert writer.acknowledged == writer.stub.read()
+    assert writer.executed() == writer.acknowledged
 
 
 def test_a_command_is_not_repeated_in_a_new_session_if_it_may_have_run(writer, monkeypatch):
@@ -347,7 +351,7 @@ def test_an_interrupted_command_is_not_sent_later(writer):
         writer.add()
     writer.add()
     assert [] == writer.on_loop(lambda: writer.connection.unanswered)
-    assert writer.acknowledged == writer.stub.read()
+    assert writer.executed() == writer.acknowledged
 
 
 def test_a_command_on_a_line_ends_when_its_stub_is_closed(writer):
