@@ -95,13 +95,28 @@ LOOP = (
     ),
     Mutant(
         "lend_the_numbers_while_a_call_is_pending",
-        Edit("Lines._lend_numbers", "not calls.session.pending", "True"),
+        Edit("Lines._is_session_idle", "not self._calls.session.pending", "True"),
         test="test_the_numbers_are_not_lent_while_a_call_is_pending",
     ),
     Mutant(
         "lend_the_numbers_while_a_query_waits",
-        Edit("Lines._lend_numbers", "not calls.waiting.calls", "True"),
+        Edit("Lines._is_session_idle", "not self._calls.waiting.calls", "True"),
         test="test_no_command_uses_the_line_while_a_query_waits",
+    ),
+    Mutant(
+        "replace_a_loan_that_is_in_use",
+        Edit("Lines._lend_numbers", "self._loan is None", "True"),
+        test="test_a_second_outcome_does_not_replace_a_loan",
+    ),
+    Mutant(
+        "lend_the_numbers_of_a_new_session_to_an_old_line",
+        Edit("Lines._lend_numbers", "self._driver.is_bound", "True"),
+        test="test_the_numbers_are_not_lent_after_the_end_of_the_connection",
+    ),
+    Mutant(
+        "take_over_calls_during_a_loan",
+        Edit("Lines.keep_order", "self._end_loan()", "None"),
+        test="test_a_loan_ends_before_the_session_takes_over_calls",
     ),
     Mutant(
         "send_commands_on_a_line_to_an_old_node",

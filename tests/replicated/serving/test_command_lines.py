@@ -3,9 +3,11 @@
 import contextlib
 import gc
 import itertools
+import math
 import os
 import sys
 import threading
+import time
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -16,7 +18,7 @@ import pytest
 
 import liferaft
 from liferaft.node.local_cluster import LocalCluster
-from liferaft.rpc.client import lines
+from liferaft.rpc.client import command_calls, lines
 from liferaft.rpc.client.command_calls import Loan
 from liferaft.rpc.client.thread_calls import ThreadCall, ThreadLine
 from liferaft.rpc.protocol.handshake import Handshake
@@ -295,7 +297,7 @@ def expired(line):
 def test_a_command_that_meets_an_expired_session_runs_in_a_new_one(writer, monkeypatch):
     session = writer.connection._calls.session
     # The machine has slept before the command, which does not make the command older.
-    monkeypatch.setattr("liferaft.rpc.client.command_calls.suspended_seconds", lambda: 100.0)
+    monkeypatch.setattr(command_calls, "suspended_seconds", lambda: 100.0)
     writer.connection._calls._suspended = lambda: 100.0
     with writer.instead_of_sending(lambda _: expired(writer.line)):
         writer.add()
@@ -306,7 +308,7 @@ def test_a_command_that_meets_an_expired_session_runs_in_a_new_one(writer, monke
 def test_a_command_is_not_repeated_in_a_new_session_if_it_may_have_run(writer, monkeypatch):
     def run_long_ago(send):
         send()
-        monkeypatch.setattr("liferaft.rpc.client.command_calls.monotonic", lambda: 1e12)
+        monkeypatch.setattr(command_calls, "monotonic", lambda: 1e12)
         return expired(writer.line)
 
     with (
@@ -403,6 +405,78 @@ def test_the_numbers_are_not_lent_while_a_call_is_pending(writer):
         return connection.lines._loan
 
     assert writer.on_loop(lend) is None
+
+
+def test_a_second_outcome_does_not_replace_a_loan(writer):
+    writer.on_loop(writer.connection.lines._lend_numbers)
+    writer.add()
+    assert writer.executed() == writer.acknowledged
+
+
+def test_the_numbers_are_not_lent_after_the_end_of_the_connection(writer):
+    def lend():
+        connection = writer.connection
+        connection.lines._end_loan()
+        connection._outgoing._session_expired("idle", connection.clock())
+        connection.lines._lend_numbers()
+        connection._flush()
+        return connection.lines._loan
+
+    assert writer.on_loop(lend) is None
+
+
+def test_a_loan_ends_before_the_session_takes_over_calls(writer):
+    writer.on_loop(lambda: writer.connection.take_over([]))
+    assert writer.connection.lines._loan is None
+
+
+def test_an_adopted_command_keeps_its_deadline_and_sets_the_timers(writer, monkeypatch):
+    calls = writer.connection._calls
+
+    def adopt():
+        calls.due = math.inf
+        calls.liveness._asked_at = 0.0
+        with monkeypatch.context() as patch:
+            patch.setattr(command_calls, "monotonic", lambda: time.monotonic() + 900)
+            writer.connection.lines.note_start()
+        (call,) = calls.session.pending.values()
+        assert call.deadline < writer.connection.clock() + 101
+        assert call.number == calls.session.acked_below
+        assert call.resend_at == calls.due
+        assert calls.liveness._asked_at > 0
+
+    adopting = writer.instead_of_sending(lambda send: writer.on_loop(adopt) or send())
+    with adopting, liferaft.deadline(1000):
+        writer.add()
+
+
+def test_a_command_that_has_ended_is_not_repeated(writer):
+    def time_out(_send):
+        writer.on_loop(writer.connection.lines.note_start)
+        writer.on_loop(lambda: writer.connection.fail_calls(liferaft.CommandTimedOut("late")))
+
+    with (
+        writer.instead_of_sending(time_out),
+        mock.patch.object(OutgoingCalls, "repeat_now") as repeat,
+    ):
+        with pytest.raises(liferaft.CommandTimedOut):
+            writer.add()
+        writer.on_loop(int)
+    assert not repeat.called
+
+
+def test_a_stub_whose_calls_overlap_opens_no_line_for_commands(node, monkeypatch):
+    writer = Writer(node, monkeypatch)
+    monkeypatch.setattr(lines, "OPEN_AFTER", 2)
+    writer.stub.clear()
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(writer.stub.wait_for, -1)
+        until(lambda: writer.connection._calls.waiting.calls)
+        for _ in range(20):
+            writer.add()
+        assert () == writer.connection.lines._commands.lines
+        writer.stub.add(-1)
+        waiting.result()
 
 
 def test_a_line_keeps_no_command_after_its_reply(writer, monkeypatch):

@@ -128,6 +128,11 @@ class Lines:
         return *self._threads.lines, *self._loop.lines, *self._commands.lines
 
     @property
+    def _is_session_idle(self) -> bool:
+        # A waiting query needs a new number whenever it must be sent again.
+        return not self._calls.session.pending and not self._calls.waiting.calls
+
+    @property
     def running_count(self) -> int:
         """The number of calls on lines that the main connection does not know."""
         calls = [line.user.get(0) for line in self._thread_lines]
@@ -217,9 +222,12 @@ class Lines:
 
     def note_start(self) -> None:
         """See `LinePool`."""
-        if self._commands.lines or self._loan is not None:
+        if self._calls.handshake.is_durable:
             self._end_loan()
-            self._alone_count = 0 if self._calls.session.pending else self._alone_count + 1
+            self._alone_count += 1
+            if not self._is_session_idle:
+                self._alone_count = 0
+                self._commands.misses = 0  # The line would stay unused.
 
     def keep_order(self) -> None:
         """See `LinePool`."""
@@ -273,11 +281,9 @@ class Lines:
         return self._opening
 
     def _lend_numbers(self) -> None:
-        calls = self._calls
-        # A waiting query needs a new number whenever it must be sent again.
-        is_idle = not calls.session.pending and not calls.waiting.calls
-        if is_idle and self._loan is None and self._driver.is_bound:
-            self._loan = Loan(calls.session)
+        # One read may end several calls, and then the session. A thread can use the loan meanwhile.
+        if self._is_session_idle and self._loan is None and self._driver.is_bound:
+            self._loan = Loan(self._calls.session)
 
     def _end_loan(self) -> None:
         if (loan := self._loan) is not None:
