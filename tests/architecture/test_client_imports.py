@@ -144,3 +144,31 @@ def test_a_command_does_not_import_what_only_others_need(program: str, unneeded:
 
     assert "liferaft.errors" in modules
     assert set() == unneeded & set(modules)
+
+
+COMMAND = """
+import sys
+
+from liferaft.cli.main import run
+
+status = run(sys.argv[1:])
+print(status, *sys.modules)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("words", ["status", "kv get key"])
+def test_a_frequent_command_imports_neither_raft_nor_storage(
+    words: str, local_cluster: LocalClusterFactory
+) -> None:
+    cluster = local_cluster(RECIPES, size=1)
+    with liferaft.recipes.Store(cluster.address) as store:
+        store.put("key", "value")
+
+    command = [sys.executable, "-c", COMMAND, *words.split(), "--address", cluster.address]
+    status, *modules = subprocess.check_output(command, encoding="utf-8").splitlines()[-1].split()
+
+    assert "0" == status
+    assert "liferaft.rpc" in modules
+    assert set() == {"liferaft.raft", "liferaft.storage"} & set(modules)

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from urllib.parse import quote, unquote
 
 from liferaft.cli.output import printable
-from liferaft.cluster.members.bootstrap import configured_name
+from liferaft.cluster.members.names import configured_name
 from liferaft.cluster.members.revocation import names_of, revoked_names
 from liferaft.errors import ConfigurationError
 from liferaft.raft.types import Configuration

@@ -19,7 +19,7 @@ from liferaft.cluster.blobs.memory import BlobMemory
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.member_table import MemberTable
-from liferaft.cluster.status.tolerance import member_states
+from liferaft.cluster.status.member_states import member_states
 from liferaft.errors import LiferaftError
 from liferaft.raft.quorum import quorum_reached
 from liferaft.raft.types import NodeId

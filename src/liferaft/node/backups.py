@@ -28,10 +28,11 @@ from liferaft.cluster.status.events import EventKind
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import BackupFigures, NodeStatus
 from liferaft.errors import ChangeRefused, DiskFull, LiferaftError
-from liferaft.storage.disk import SystemDisk, size_text
+from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.backup_file import INCOMPLETE_SUFFIX, CheckSpace, is_complete
 from liferaft.storage.snapshots.file import SYNC_BYTES
 from liferaft.system.files import create_private
+from liferaft.system.sizes import size_text
 
 RETRY_AFTER: Final = 30.0
 """Seconds after a failed backup, unless the interval is shorter."""

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.admin.service import AdministeredNode, AdminService
+from liferaft.cluster.status.member_states import listed_members
 from liferaft.cluster.status.problems import ProblemKind
 from liferaft.cluster.status.report import ConnectionStatus, Member, Membership, NodeStatus
-from liferaft.cluster.status.tolerance import listed_members
 from liferaft.errors import ChangeRefused, OutcomeUnknown, Unreachable
 from liferaft.raft.state import Leader
 from liferaft.raft.types import Configuration, Promotion

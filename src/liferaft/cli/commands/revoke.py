@@ -8,7 +8,7 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.client.settings import find_config
-from liferaft.cluster.members.bootstrap import configured_name
+from liferaft.cluster.members.names import configured_name
 from liferaft.errors import ConfigurationError
 
 

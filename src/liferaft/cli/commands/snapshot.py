@@ -21,10 +21,11 @@ from liferaft.cli.output import Json, joined, printable, progress_line, report
 from liferaft.errors import ConfigurationError, DamagedSnapshot
 from liferaft.replicated.dump import lost_keys
 from liferaft.replicated.snapshot import check_sections
-from liferaft.storage.disk import SystemDisk, size_text
+from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.backup_file import Backup, BackupSummary, open_backup
 from liferaft.system.files import check_plain_file
 from liferaft.system.resources import limit_memory
+from liferaft.system.sizes import size_text
 
 LOST_SHOWN_MAX: Final = 20
 

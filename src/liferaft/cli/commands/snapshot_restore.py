@@ -15,7 +15,7 @@ from liferaft.cli.up_data import Contents, UpData
 from liferaft.client.node_settings import refuse_memory
 from liferaft.client.settings import find_config, parse_peers, read_settings
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
-from liferaft.cluster.members.bootstrap import configured_name
+from liferaft.cluster.members.names import configured_name
 from liferaft.cluster.members.revocation import with_revocations
 from liferaft.errors import ConfigurationError
 from liferaft.raft.types import Configuration

@@ -25,8 +25,8 @@ from liferaft.storage.blobs.values import (
     packed_forms,
     size_of,
 )
-from liferaft.storage.disk import size_text
 from liferaft.storage.snapshots.store import SnapshotStore
+from liferaft.system.sizes import size_text
 
 CHECK_INTERVAL: Final = 1.0
 """Seconds between two checks of whether the blob file was deleted, or blobs need a repair."""

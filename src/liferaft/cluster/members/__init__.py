@@ -5,6 +5,7 @@ name always means the same node of the same cluster, with a disk that forgets no
 
 - `bootstrap`: how new nodes create a cluster together, and how a node finds its cluster
 - `auto_join`: renames a node that has lost its disk, and asks the leader to add it
+- `names`: the configured name of a member that `auto_join` has renamed
 - `member_table`: the disk, the address and the feature level of each member
 - `envelope`: the format of the messages between nodes, which carry these facts
 - `addresses`: which address of a node is valid

@@ -12,7 +12,9 @@ that only a real process has, such as `recorder` and `links`, add their fields t
 - `events`: the kinds of events, and the log to which the parts of a node report them
 - `quotes`: removes stored data from the texts, for clients that may not read it
 - `observer`: what an observer of a node receives
-- `tolerance`: the states of the members, and how many voters may fail
+- `member_states`: whether each member is up to date, as the leader sees it
+- `tolerance`: corrects these states by the reports of the members, and counts the voters that may
+  fail
 - `recorder`: an observer that counts and times the work of a node, and keeps its recent events
 - `links`: asks each other member for its status once a second, and so spreads revocations
 """

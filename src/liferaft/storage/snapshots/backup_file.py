@@ -30,7 +30,7 @@ from liferaft.storage.blobs.values import (
     verify,
 )
 from liferaft.storage.directory import other_format
-from liferaft.storage.disk import Disk, File, file_size, read_file, size_text, sync
+from liferaft.storage.disk import Disk, File, file_size, read_file, sync
 from liferaft.storage.snapshots.file import (
     SYNC_BYTES,
     SnapshotContent,
@@ -40,6 +40,7 @@ from liferaft.storage.snapshots.file import (
     verify_snapshot,
 )
 from liferaft.storage.snapshots.store import valid_snapshots
+from liferaft.system.sizes import size_text
 
 MAGIC: Final = b"LIFEBACK"
 VERSION: Final = 2

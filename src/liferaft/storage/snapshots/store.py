@@ -44,7 +44,6 @@ from liferaft.storage.disk import (
     file_size,
     is_full,
     read_file,
-    size_text,
     sync,
     sync_directory,
 )
@@ -57,6 +56,7 @@ from liferaft.storage.snapshots.file import (
     write_snapshot,
 )
 from liferaft.storage.wal.index import EMPTY
+from liferaft.system.sizes import size_text
 
 KEPT = 2
 

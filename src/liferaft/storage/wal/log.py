@@ -32,11 +32,12 @@ from typing import Self
 
 from liferaft.errors import DiskFailed, DiskFull, InvariantViolated, StorageError
 from liferaft.raft.types import Entry, EntryId, HardState
-from liferaft.storage.disk import NO_DESCRIPTOR, Disk, ResultT, is_full, size_text
+from liferaft.storage.disk import NO_DESCRIPTOR, Disk, ResultT, is_full
 from liferaft.storage.wal.index import EMPTY, Terms
 from liferaft.storage.wal.recovery import Recovered, Recovery, hard_state_follows, recover
 from liferaft.storage.wal.segment import read_places
 from liferaft.storage.wal.stored_log import Batch, StoredLog
+from liferaft.system.sizes import size_text
 
 SEGMENT_BYTES = 64 * 1024 * 1024
 """Default size of a segment. Creating a segment costs three syncs, and one segment holds about
