@@ -10,6 +10,7 @@ import liferaft
 from liferaft.actors.mail import Done, Failed, MailEffects, Raised, Slots, Unfit, WorkerClass
 from liferaft.actors.status import ActorCode
 from liferaft.admin.recipe_warnings import (
+    QUERIES,
     actor_warnings,
     queue_warnings,
     quota_warnings,
@@ -149,14 +150,29 @@ def test_a_backlog_with_a_worker_is_no_warning(visibility: float, seconds: float
     assert [] == list(queue_warnings(lab.stub.status()))
 
 
-def narrowed(stub: Any, recipe: type) -> Any:
+def test_each_recipe_with_a_quota_is_asked_for_warnings() -> None:
+    assert [name for name, each in liferaft.RECIPES.items() if hasattr(each, "quota")] == [*QUERIES]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("recipe", QUERIES)
+def test_the_queries_for_warnings_are_declared_as_in_the_recipe(recipe: str) -> None:
+    real = Interface.of(liferaft.RECIPES[recipe])
+
+    for name, method in Interface.of(warning_queries(recipe)).methods.items():
+        assert real.methods[name].key == method.key
+        assert method.is_query
+        assert () == real.methods[name].declared
+
+
+def narrowed(stub: Any, recipe: str) -> Any:
     """Return a stub with only the methods that it has in `liferaft status`."""
     methods = Interface.of(warning_queries(recipe)).methods
     return SimpleNamespace(**{name: getattr(stub, name) for name in methods})
 
 
 async def quota_warnings_of(stub: Any) -> list[Problem]:
-    async def stub_of(recipe: type) -> Any:
+    async def stub_of(recipe: str) -> Any:
         return narrowed(stub, recipe)
 
     found = await read_warnings(["JobQueue"], stub_of)
@@ -209,8 +225,8 @@ async def test_warnings_of_the_whole_cluster_come_before_those_of_classes_and_qu
     call(Hand(bench), "fff")
     bench.store.set_disk_quota(0)
 
-    async def stub_of(recipe: type) -> Any:
-        return narrowed(lab.stub if recipe.__name__ == "JobQueue" else bench.store, recipe)
+    async def stub_of(recipe: str) -> Any:
+        return narrowed(lab.stub if recipe == "JobQueue" else bench.store, recipe)
 
     found = await read_warnings(["JobQueue", "ActorStore"], stub_of)
     assert ["quota_full", "calls_failing", "dead_jobs"] == [each.kind for each in found]
@@ -412,14 +428,14 @@ def test_a_nearly_full_quota_is_a_warning(quota: Quota, count: int) -> None:
 async def test_a_silent_recipe_is_a_warning_but_another_class_of_its_name_is_not(
     error: Exception, kinds: list[str]
 ) -> None:
-    async def fail(_: type) -> Any:
+    async def fail(_: str) -> Any:
         raise error
 
     assert kinds == [each.kind for each in await read_warnings(["Counter", "Todo"], fail)]
 
 
 async def test_a_warning_does_not_advise_to_start_the_cluster_that_it_describes() -> None:
-    async def fail(_: type) -> Any:
+    async def fail(_: str) -> Any:
         raise liferaft.Unreachable("no answer. Start a cluster with `liferaft up`")
 
     (warning,) = await read_warnings(["Counter"], fail)

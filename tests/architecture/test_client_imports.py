@@ -147,28 +147,33 @@ def test_a_command_does_not_import_what_only_others_need(program: str, unneeded:
 
 
 COMMAND = """
+import gc
 import sys
 
 from liferaft.cli.main import run
+from liferaft.rpc.schema.interface import MethodSignature
 
-status = run(sys.argv[1:])
-print(status, *sys.modules)
+assert 0 == run(sys.argv[1:])
+methods = [each for each in gc.get_objects() if type(each) is MethodSignature]
+print(*(each.name for each in methods if each.key.startswith("KeyValue ")))
+print(*sys.modules)
 """
 
 
 @pytest.mark.slow
 @pytest.mark.processes
-@pytest.mark.parametrize("words", ["status", "kv get key"])
-def test_a_frequent_command_imports_neither_raft_nor_storage(
-    words: str, local_cluster: LocalClusterFactory
+@pytest.mark.parametrize(("words", "method"), [("status", "quota"), ("kv get key", "range")])
+def test_a_frequent_command_imports_neither_raft_nor_storage_and_reflects_no_whole_recipe(
+    words: str, method: str, local_cluster: LocalClusterFactory
 ) -> None:
     cluster = local_cluster(RECIPES, size=1)
     with liferaft.recipes.Store(cluster.address) as store:
         store.put("key", "value")
 
     command = [sys.executable, "-c", COMMAND, *words.split(), "--address", cluster.address]
-    status, *modules = subprocess.check_output(command, encoding="utf-8").splitlines()[-1].split()
+    *_, reflected, imported = subprocess.check_output(command, encoding="utf-8").splitlines()
+    modules = set(imported.split())
 
-    assert "0" == status
     assert "liferaft.rpc" in modules
-    assert set() == {"liferaft.raft", "liferaft.storage"} & set(modules)
+    assert set() == {"liferaft.raft", "liferaft.storage", "liferaft.actors.store"} & modules
+    assert method == reflected

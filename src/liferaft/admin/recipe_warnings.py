@@ -8,19 +8,19 @@ import asyncio
 import shlex
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from msgspec.structs import replace
 
 from liferaft.actors.mail import VALUE_BYTES_MAX, VOLUME_IS_FULL
 from liferaft.actors.status import ActorClassStatus, ActorsStatus, quota_bytes
-from liferaft.actors.store import ActorStore
 from liferaft.cluster.status.report import NodeStatus, Problem
 from liferaft.errors import InterfaceMismatch, LiferaftError, Unreachable
-from liferaft.node.catalog import RECIPES
 from liferaft.recipes.queue import JobQueue, QueueStatus
 from liferaft.recipes.quota import Quota, QuotaKind
+from liferaft.replicated.object_api import query
 from liferaft.rpc.runtime.typed_calls import acall
+from liferaft.rpc.schema.interface import narrowed
 
 STUCK_SECONDS: Final = 60.0
 """A method that has run for this long causes a warning, and so do mail and jobs that wait."""
@@ -34,36 +34,52 @@ DEAD_SHARE: Final = 0.25
 FAILURES_MIN: Final = 3
 """Fewer failed calls say too little about a class, even if it has had no others."""
 
-QUERIES: Final = ("status", "quota", "disk_quota", "dead_usage")
-"""The only methods of the recipes that `read_warnings` calls."""
+QUERIES: Final = {
+    "Coordination": ("quota",),
+    "KeyValue": ("quota",),
+    "JobQueue": ("status", "quota", "dead_usage"),
+    "Counter": ("quota",),
+    "ActorStore": ("status", "quota", "disk_quota"),
+}
+"""The recipes that have a quota, each with the only methods that `read_warnings` calls."""
 
 
-def warning_queries(recipe: type) -> type[object]:
-    """Return an interface with only those methods of a recipe that `read_warnings` calls.
+class _Queries(Protocol):
+    """The `QUERIES` as the recipes declare them, so that a status need not import their code.
 
-    A stub prepares all methods of its interface, and for the whole recipes that would be half of
-    the time of `liferaft status`.
+    `JobQueue` is imported anyway, for `QueueStatus`.
     """
-    queries = {name: getattr(recipe, name) for name in QUERIES if hasattr(recipe, name)}
-    # Because of this module, a client sends its token only to nodes; see `is_hosted_by_nodes`.
-    return type(recipe.__name__, (), queries | {"__module__": recipe.__module__})
+
+    @query
+    def status(self, class_name: str = "") -> ActorsStatus: ...
+
+    @query
+    def quota(self) -> Quota: ...
+
+    @query
+    def disk_quota(self) -> Quota: ...
+
+
+def warning_queries(recipe: str) -> type[object]:
+    """Return an interface with only those methods of a recipe that `read_warnings` calls."""
+    return narrowed(JobQueue if recipe == "JobQueue" else _Queries, recipe, QUERIES[recipe])
 
 
 async def read_warnings(
-    hosted: Collection[str], stub_of: Callable[[type], Awaitable[Any]]
+    hosted: Collection[str], stub_of: Callable[[str], Awaitable[Any]]
 ) -> list[Problem]:
     """Ask the recipes among the `hosted` objects. A recipe that fails to answer is a warning."""
 
     async def read(name: str) -> list[Problem]:
         try:
-            stub = await stub_of(RECIPES[name])
-            status = await acall(stub.status) if RECIPES[name] is ActorStore else None
+            stub = await stub_of(name)
+            status = await acall(stub.status) if name == "ActorStore" else None
             quota = await acall(stub.quota)
             warnings = list(quota_warnings(name, quota, "memory", status))
             if status is not None:
                 warnings += quota_warnings(name, await acall(stub.disk_quota), "disk", status)
                 warnings += actor_warnings(status)
-            elif RECIPES[name] is JobQueue:
+            elif name == "JobQueue":
                 warnings = await _filled_by_dead_letters(stub, quota) or warnings
                 warnings += queue_warnings(await acall(stub.status))
         except InterfaceMismatch:
@@ -75,7 +91,7 @@ async def read_warnings(
             return [Problem("not_read", facts={"recipe": name}, text=text, cause=cause)]
         return warnings
 
-    names = [name for name, each in RECIPES.items() if name in hosted and hasattr(each, "quota")]
+    names = [name for name in QUERIES if name in hosted]
     warnings = [each for found in await asyncio.gather(*map(read, names)) for each in found]
     # The dashboard shows the first few, so those that concern all classes or queues come first.
     return sorted(warnings, key=lambda each: ("queue" in each.facts, "class" in each.facts))

@@ -64,7 +64,7 @@ def issue(directory: Path, *roles: str) -> Tls:
 
 
 @pytest.mark.parametrize(
-    "interface", [Counter, ActorStore, warning_queries(ActorStore), NodeAdmin, StateSource]
+    "interface", [Counter, ActorStore, warning_queries("ActorStore"), NodeAdmin, StateSource]
 )
 @pytest.mark.parametrize("honest", ["node", "plain"])
 async def test_a_client_of_a_cluster_sends_its_token_only_to_a_node(

@@ -1,5 +1,6 @@
 """`liferaft kv`: read, write and watch the key-value store."""
 
+import asyncio
 import base64
 import os
 
@@ -9,7 +10,10 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, print_data, printable, report
 from liferaft.cli.values import Typed, Value, read_value
-from liferaft.recipes.helpers.store import Store
+from liferaft.client.client import Client
+from liferaft.recipes.helpers.store import AsyncStore, Store
+from liferaft.recipes.kv import Entry, KeyValue
+from liferaft.rpc.schema.interface import narrowed
 
 kv = App(name="kv", help="Read, write and watch the key-value store of a cluster.")
 
@@ -27,9 +31,8 @@ def get(
     revision
         Read the key as it was at this revision.
     """
-    with Store(connection.client()) as store:
-        # `fsencode` restores the bytes of the argument, even if they are not UTF-8.
-        entry = store.entry(os.fsencode(key), revision=revision)
+    # `fsencode` restores the bytes of the argument, even if they are not UTF-8.
+    entry = asyncio.run(_read(connection.client(), os.fsencode(key), revision))
     if entry is None:
         report(json, None, "")
         return ExitStatus.NEGATIVE
@@ -130,6 +133,20 @@ def watch(
             found = _pair(change.key, change.value) | {"revision": change.revision}
             report(json, found, f"{change.revision}: {_shown(change.key)} {effect}")
     return ExitStatus.OK
+
+
+class _Reader(AsyncStore):
+    """A store that can only read entries, and so reflects one method of `KeyValue`, not all."""
+
+    def __init__(self, client: Client) -> None:
+        super().__init__(client)
+        self._interface = narrowed(KeyValue, "KeyValue", ["range"])
+
+
+async def _read(client: Client, key: bytes, revision: int) -> Entry | None:
+    # The blocking `Store` would also import uvloop and start a thread, for one call.
+    async with _Reader(client) as store:
+        return await store.entry(key, revision=revision)
 
 
 def _shown(data: bytes) -> str:
