@@ -1,12 +1,15 @@
-"""Generic interfaces, inherited ones, and overloads."""
+"""Generic interfaces, inherited ones, overloads, and the work that reflection saves."""
 
 from collections.abc import AsyncIterator
-from typing import Any, Generic, Protocol, TypeVar, overload
+from dataclasses import dataclass
+from typing import Annotated, Any, Generic, Protocol, TypeVar, overload
 
+import msgspec
 import pytest
 
 import liferaft
-from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.schema import describer
+from liferaft.rpc.schema.interface import Interface, describe
 from tools.memory_network import MemoryNetwork
 
 KeyT = TypeVar("KeyT")
@@ -107,3 +110,21 @@ async def test_a_stub_of_a_generic_interface_can_make_calls() -> None:
             await other.get("a")
         await liferaft.aclose(other)
         await liferaft.aclose(store)
+
+
+def test_the_notes_of_fields_are_found_only_for_a_description(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    @dataclass
+    class Parcel:
+        grams: Annotated[int, msgspec.Meta(description="The weight")]
+
+    class Post:
+        def send(self, parcel: Parcel) -> None: ...
+
+    with monkeypatch.context() as patch:
+        patch.setattr(describer, "notes_of", lambda _, field: field and pytest.fail("too early"))
+        interface = Interface.of(Post)
+
+    (field,) = describe("Post", interface).classes["Parcel"].fields
+    assert "The weight" == field.notes.description

@@ -26,9 +26,9 @@ class Entry:
         self.info: Final = _reflect(cls, expands_record=True)
         self.named: Final = tuple(dict.fromkeys(_named_in(getattr(self.info, "fields", ()))))
         """The records and enums in its fields, in their order."""
-        self.definitions: Final[dict[tuple[str, ...], Any]] = {}
-        """Its descriptions, by the keys of the `named` classes. A key depends on the method if
-        two classes have the same name."""
+        self.definitions: Final[dict[tuple[bool | str, ...], Any]] = {}
+        """Its descriptions, by whether they are for a signature, and by the keys of the `named`
+        classes. A key depends on the method if two classes have the same name."""
 
 
 class Group(NamedTuple):

@@ -99,7 +99,7 @@ class TypeDescriber:
 
     `methods_of` describes the methods of a reference, with this describer. A describer that
     `is_for_signature` takes whole groups of classes from earlier ones, and leaves them out of
-    `classes`.
+    `classes`. It also leaves out the masks and notes of fields.
     """
 
     def __init__(
@@ -263,11 +263,11 @@ class TypeDescriber:
                         self._catalog.note_group(first, keys, self._definitions)
                     return keys[first]
                 cls, entry, waiting = path.pop()
-                named = tuple(map(keys.__getitem__, entry.named))
-                if named not in entry.definitions:
+                variant = self._is_for_signature, *map(keys.__getitem__, entry.named)
+                if variant not in entry.definitions:
                     describe = self._enum if type(entry.info) is types.EnumType else self._fields
-                    entry.definitions[named] = _Definition(describe(entry.name, entry.info))
-                self._define(cls, entry.definitions[named])
+                    entry.definitions[variant] = _Definition(describe(entry.name, entry.info))
+                self._define(cls, entry.definitions[variant])
 
     def _take_group(self, cls: Any) -> bool:
         """Add all classes that a class leads to at once, if their keys are the same everywhere."""
@@ -307,6 +307,8 @@ class TypeDescriber:
         layout: Any = getattr(info.cls, STAND_IN, None) or layout_of(info.cls)
         declared = {each.name: each for each in layout.fields} if layout else {}
         cls = layout.cls if layout else None
+        # Finding the masks and notes of fields is slow, and a signature has neither.
+        detailed = {} if self._is_for_signature else declared
         return FieldsDescription(
             name=name,
             doc=doc_of(info.cls),
@@ -318,8 +320,8 @@ class TypeDescriber:
                     self.known(field.type),
                     field.required,
                     _field_default(declared.get(field.name), self._public),
-                    _hidden(cls, declared.get(field.name)),
-                    notes_of(cls, declared.get(field.name)),
+                    _hidden(cls, detailed.get(field.name)),
+                    notes_of(cls, detailed.get(field.name)),
                 )
                 for field in info.fields
             ],
