@@ -168,3 +168,13 @@ def test_the_help_describes_subcommands_that_are_imported_on_demand(line: str) -
     command = [sys.executable, "-m", "liferaft", *line.split()]
 
     assert "Restore a backup" in subprocess.check_output(command, encoding="utf-8")
+
+
+def test_an_address_with_its_option_needs_no_search_for_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    app = main.create_app("status")
+    monkeypatch.delattr(type(app), "assemble_argument_collection")
+    words = ["status", "--address", "example:1"]
+
+    assert words == main._with_address_option(app, words)
