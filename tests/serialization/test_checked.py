@@ -412,6 +412,16 @@ def test_pydantic_gets_no_huge_decimal():
         codec.admit(codec.encode((Decimal("1e999999999"),)))
 
 
+def test_a_lack_of_memory_in_a_validator_is_no_refusal():
+    def exhaust(_: int) -> int:
+        raise MemoryError
+
+    codec = ArgumentsCodec("use", ["value"], [Annotated[int, AfterValidator(exhaust)]])
+
+    with pytest.raises(MemoryError):
+        codec.admit(codec.encode((1,)))
+
+
 def test_a_copy_of_a_nan_is_no_change():
     hint = Annotated[list[float], AfterValidator(lambda numbers: [2 * n for n in numbers])]
     codec = ArgumentsCodec("use", ["value"], [hint])

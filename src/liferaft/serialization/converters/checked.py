@@ -14,7 +14,7 @@ from typing import Any
 
 from liferaft.serialization.constraints import constrained, has_decorator
 from liferaft.serialization.converters.base import Converter
-from liferaft.serialization.errors import Mismatch, call_user_code
+from liferaft.serialization.errors import Mismatch, mismatch_of
 from liferaft.serialization.import_strings import guarded, imports_names
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
@@ -47,32 +47,37 @@ class CheckedConverter(Converter):
         return self.children[0].pack(value)
 
     def unpack(self, value: Any) -> Any:
-        value = self.children[0].unpack(value)
-        call_user_code(self._check, value)
-        return value
-
-    def _check(self, value: Any) -> None:
-        if self._allowed and any(_is_equal(each, value) for each in self._allowed):
-            return
-        # A validator may change a list or a record in place.
-        is_mutable = bool(self.children[0].children) or self.hint is Any
-        before = self._encoded(value) if is_mutable else None
+        # This is one function, because a further call takes longer than most checks of pydantic.
+        inner = self.children[0]
+        if inner.needs_unpack:
+            value = inner.unpack(value)
         try:
-            result = self._validate(value)
-        except getattr(sys.modules.get("pydantic_core"), "ValidationError", ()) as error:
-            # The text of the error would quote the value, which may be a secret.
-            first = error.errors()[0]
-            field = "".join(f".{name}" for name in first["loc"][1:2])  # of a whole dataclass
-            raise Mismatch(first["msg"], field) from error
+            if self._allowed and _is_among(value, self._allowed):
+                return value
+            # A validator may change a list or a record in place.
+            before = self._encoded(value) if inner.children or self.hint is Any else None
+            try:
+                result = self._validate(value)
+            except getattr(sys.modules.get("pydantic_core"), "ValidationError", ()) as error:
+                # The text of the error would quote the value, which may be a secret.
+                first = error.errors()[0]
+                field = "".join(f".{name}" for name in first["loc"][1:2])  # of a whole dataclass
+                raise Mismatch(first["msg"], field) from error
+            is_kept = result is value or self._is_kept(value, result)
+            if is_kept and (before is None or self._encoded(value) == before):
+                return value
+        except (Mismatch, MemoryError):
+            raise
+        except Exception as error:
+            raise mismatch_of(error) from error
         # The log has the value that was sent, so the method cannot get a changed one.
-        if not self._is_kept(value, result) or (is_mutable and self._encoded(value) != before):
-            raise Mismatch(
-                "a validator or a constraint such as `strip_whitespace` would change the value:"
-                " send the changed value, or change it in the method instead"
-            )
+        raise Mismatch(
+            "a validator or a constraint such as `strip_whitespace` would change the value:"
+            " send the changed value, or change it in the method instead"
+        )
 
     def _is_kept(self, value: Any, result: Any) -> bool:
-        if result is value or _is_equal(result, value):
+        if _is_equal(result, value):
             return True
         if type(result) is type(value):
             # A NaN or an array is not equal to its copy.
@@ -86,6 +91,10 @@ class CheckedConverter(Converter):
 
     def _wire_type(self) -> Any:
         return self.children[0].wire_type()
+
+
+def _is_among(value: object, allowed: Sequence[object]) -> bool:
+    return any(_is_equal(each, value) for each in allowed)
 
 
 def _is_equal(one: object, other: object) -> bool:
