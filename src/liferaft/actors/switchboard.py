@@ -18,6 +18,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from liferaft.actors.held_submits import HeldSubmits
 from liferaft.actors.mail import (
     BATCH_BYTES_MAX,
     DIRECT_PREFIX,
@@ -148,6 +149,7 @@ class Switchboard:
             "offers": partial(self._serve, self._offers),
             "relay": partial(self._serve, self._relay),
         }
+        self.holder: Final = HeldSubmits(host, store, self._reader)
         self.counts: dict[str, DirectCounts] = {}
         # The key of these two dicts is the client's session and the number of its call.
         self._queries: dict[tuple[bytes, int], _Query] = {}

@@ -50,7 +50,9 @@ class OpenRequests:
         self.by_number: dict[int, OpenRequest] = {}
         self.outbox: dict[int, Request] = {}
         self.needs_submit = asyncio.Event()
-        self.has_added = asyncio.Event()
+        self.needs_poll = asyncio.Event()
+        self.may_be_held = False
+        """Whether the leader may hold the reply to the current `submit`; see `held_submits`."""
         self._shared: dict[MailRequest | Wait, OpenRequest] = {}
         self._last_number = 0
         self.direct_count = 0
@@ -92,7 +94,6 @@ class OpenRequests:
         self._end_direct(pending)
         pending.is_sent = False
         self._queue(pending.request)
-        self.has_added.set()
 
     def withdraw(self, pending: OpenRequest) -> None:
         """Keep a request from beginning, if that is still possible.
@@ -185,3 +186,5 @@ class OpenRequests:
     def _queue(self, request: Request) -> None:
         self.outbox[request.number] = request
         self.needs_submit.set()
+        if self.may_be_held:
+            self.needs_poll.set()  # The poll makes the leader reply, so the next batch can follow.

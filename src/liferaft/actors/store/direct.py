@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from liferaft.actors.mail import StoreRoom, class_of
 from liferaft.actors.status import ActorClassStatus, RunningMethod
+from liferaft.actors.store.clients import Clients
 from liferaft.actors.store.mailboxes import Mailboxes
 from liferaft.actors.store.placement import Placement, StoredWorker, load_state
 from liferaft.actors.store.recent import RecentCalls
@@ -36,6 +37,7 @@ class DirectReader(Struct, frozen=True):
     rows: Rows
     mailboxes: Mailboxes
     placement: Placement
+    clients: Clients
 
     def source_of(self, actor: str) -> Source | None:
         """Return the data for a direct query, or None if the query must go through the log."""

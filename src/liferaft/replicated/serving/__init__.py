@@ -5,6 +5,7 @@
 - `admission`: which commands a leader accepts when it is overloaded
 - `proposer`: adds the header to entries, and proposes entries that run timers
 - `query_queue`: executes queries in time slices, between the commands and the heartbeats
-- `leader_part`: lets the store of actors answer some queries from the leader's memory
+- `leader_part`: lets the store of actors answer some queries from the leader's memory, and delay
+  some replies
 - `waiting`: queries that have no answer yet. The client's side of a watch is `rpc.client.watch`
 """

@@ -17,12 +17,29 @@ from liferaft.replicated.object_api import running_in
 from liferaft.rpc.protocol.dispatch import Request
 
 
+class ReplyHolder(Protocol):
+    """Delays the replies to some commands of one object, to send a later result with them."""
+
+    def note_call(self, request: Request) -> None:
+        """Take note of a call of the object that has just arrived."""
+
+    def hold(self, request: Request, reply: bytes) -> bool:
+        """Take over the reply to an applied command with metadata, or return False."""
+
+    def release_ready(self) -> None:
+        """Send the held replies whose results the latest commands have produced."""
+
+
 class LeaderPart(Protocol):
     """Is made from a `PartHost`. The queries and gauges of its object find it in their context."""
 
     @property
     def methods(self) -> Mapping[str, Callable[[Request], None]]:
         """The queries that it answers. It gets a call only while `PartHost.is_serving`."""
+
+    @property
+    def holder(self) -> ReplyHolder:
+        """Decides when the commands of its object are answered."""
 
 
 class PartHost:
@@ -35,10 +52,12 @@ class PartHost:
         self.driver: Final = driver
         self._machine = machine
         self.methods: Mapping[str, Callable[[Request], None]] = {}
+        self.holder: ReplyHolder | None = None
         if name := getattr(type(hosted.instance), "_LIFERAFT_LEADER_PART", None):
             part: LeaderPart = pkgutil.resolve_name(name)(self)
             hosted.leader_part = part
             self.methods = part.methods
+            self.holder = part.holder
 
     @property
     def is_serving(self) -> bool:
