@@ -35,4 +35,9 @@ MUTANTS = (
         ),
         simulation=_OPTIONS,
     ),
+    Mutant(
+        "end_the_running_turn_of_a_deleted_actor",
+        Edit("Deletions._drop_all", "turn.is_void = True", "self._placement.end_turn(turn)"),
+        simulation=_OPTIONS,
+    ),
 )

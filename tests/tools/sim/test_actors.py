@@ -40,6 +40,7 @@ def test_each_feature_and_fault_of_actors_occurs() -> None:
         "failed messages and timers",
         "methods that ran again",
         "migrations",
+        "overlapping commands",
         "queries whose page was dropped",
         "restore from a backup",
         "timers",
