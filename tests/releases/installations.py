@@ -28,8 +28,9 @@ COMMITS = {
 
 def extract_release(version, directory, *paths):
     """Write these paths of a release into a directory. Skip the test if git lacks the commit."""
+    commit = COMMITS.get(version, version)  # A commit of `main` counts as released too.
     archive = subprocess.run(
-        ["git", "archive", COMMITS[version], *paths], cwd=ROOT, capture_output=True, check=False
+        ["git", "archive", commit, *paths], cwd=ROOT, capture_output=True, check=False
     )
     if archive.returncode:
         pytest.skip(f"needs a clone with its whole history: {archive.stderr.decode().strip()}")
