@@ -1,4 +1,7 @@
-"""Models in the styles of applications: with SQLModel, and with references to later classes."""
+"""Models in the styles of applications: with SQLModel, and with references to later classes.
+
+The corpus in tests/serialization has recorded them. So add classes, but do not change these.
+"""
 
 import datetime as dt
 from decimal import Decimal
