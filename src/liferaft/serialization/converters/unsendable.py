@@ -1,10 +1,12 @@
 """The converter of an optional field whose type cannot be sent, or only in part."""
 
+import copy
 import typing
 from collections.abc import Sequence
 from types import NoneType
 from typing import Any, Final
 
+from liferaft.serialization.advice import unsupported_text
 from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.converters.scalars import ScalarConverter
 from liferaft.serialization.converters.unions import TaggedStructs, UnionConverter
@@ -38,13 +40,22 @@ class UnsendableConverter(UnionConverter):
         hint: Any = typing.Union[tuple(each.hint for each in members)]  # noqa: UP007 - of any length
         super().__init__(hint, mode, members, tags)
         self.error = error
-        self._reason = f"leave this field empty or at its default, because of its type. {error}"
+        self._mode = mode
+        self._has_advice = error.reason == unsupported_text(error.unknown_class, mode)
         # A union chooses its `pack` in its constructor, so a method could not override it.
         self._pack_member = self.pack
         self.pack = self._pack_or_refuse  # type: ignore[method-assign]
         if not self._sendable_classes:
             self.passthrough_types = frozenset()
             self.needs_unpack = True
+
+    @property
+    def _reason(self) -> str:
+        # The advice depends on the rules of the running command, which the constructor lacks.
+        error = copy.copy(self.error)
+        if self._has_advice:
+            error.reason = unsupported_text(error.unknown_class, self._mode)
+        return f"leave this field empty or at its default, because of its type. {error}"
 
     def has_member_for(self, value: object) -> bool:
         """Return whether the class of a value is among those that can be sent."""
