@@ -119,6 +119,16 @@ LOOP = (
         test="test_a_loan_ends_before_the_session_takes_over_calls",
     ),
     Mutant(
+        "take_a_late_answer_from_an_ended_connection",
+        Edit("Lines._read_late_answer", "not line.is_closing", "True"),
+        test="test_a_late_answer_counts_only_while_its_connection_lasts",
+    ),
+    Mutant(
+        "miss_the_late_deferral_of_a_command",
+        Edit("Lines.continue_command", "line.is_broken", "False"),
+        test="test_a_command_whose_copies_are_all_deferred_is_known_not_to_have_run",
+    ),
+    Mutant(
         "send_commands_on_a_line_to_an_old_node",
         Edit("Lines.__init__", "handshake.has_command_lines", "True"),
         test="test_a_node_of_an_earlier_release_gets_no_command_on_a_line",

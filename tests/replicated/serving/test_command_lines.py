@@ -5,6 +5,7 @@ import gc
 import itertools
 import math
 import os
+import socket
 import sys
 import threading
 import time
@@ -26,7 +27,7 @@ from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.transport.line_socket import LineSocket
 from liferaft.rpc.wire import frames as wire
-from liferaft.rpc.wire.codec import decode_frame, encode_failure
+from liferaft.rpc.wire.codec import Deferral, decode_frame, encode_deferral, encode_failure
 from liferaft.testing.local import RunningCluster, object_options
 from tests.rpc.lines import TIMEOUT, Peer, until
 from tests.rpc.objects import connection_of
@@ -290,6 +291,56 @@ def test_the_refusal_of_the_only_copy_is_raised(writer):
     assert writer.executed() == writer.acknowledged
 
 
+@contextlib.contextmanager
+def with_late_answer(writer, answer):
+    """Let the line of a command become readable after its thread has left it, with `answer()`."""
+    reader, other_end = socket.socketpair()
+    line = writer.line
+    line.socket.descriptor = reader.fileno()
+    line.receive = answer
+    with reader, other_end, writer.instead_of_sending(lambda _: other_end.send(b"x") and None):
+        yield
+
+
+def test_a_command_whose_copies_are_all_deferred_is_known_not_to_have_run(writer, monkeypatch):
+    line = writer.line
+
+    def deferral(time_left):
+        return decode_frame(encode_deferral(line.number, "busy", Deferral(time_left, 10.0)))
+
+    def defer_copy(calls, call, _interval, now):
+        call.sent_count += 1
+        calls.receive_answer(deferral(float(call.sent_count)), now)
+
+    monkeypatch.setattr(OutgoingCalls, "_send_call", defer_copy)
+    late = with_late_answer(writer, lambda: deferral(0.5))
+    with late, liferaft.deadline(1), pytest.raises(liferaft.Overloaded):
+        writer.add()
+
+
+def test_a_late_answer_counts_only_while_its_connection_lasts(writer):
+    line = writer.line
+
+    def answer():
+        writer.connection._close_lines()
+        return wire.Reply(line.number, msgspec.Raw(b"\xff"))
+
+    with (
+        mock.patch.object(OutgoingCalls, "repeat_now"),
+        with_late_answer(writer, answer),
+    ):
+        writer.add()
+    assert writer.executed() == writer.acknowledged
+
+
+def test_the_loop_stops_reading_a_line_before_it_closes_it(writer):
+    line, loop = writer.line, writer.connection._loop
+    with writer.instead_of_sending(lambda _: None):
+        writer.add()
+    until(lambda: line not in writer.connection.lines._commands.lines)
+    assert not writer.on_loop(lambda: loop.remove_reader(line.socket.descriptor))
+
+
 def expired(line):
     return wire.Failure(line.number, wire.EXPIRED, "", "idle for too long", "", wire.NOTHING)
 
@@ -504,27 +555,32 @@ def test_a_node_of_an_earlier_release_gets_no_command_on_a_line(node, monkeypatc
     assert () == writer.connection.lines._commands.lines
 
 
-def test_a_late_copy_on_a_line_does_not_take_the_reply_of_the_main_connection(local_cluster):
+def test_a_node_ignores_only_the_late_copy_of_a_command_that_is_open(local_cluster):
     cluster = local_cluster(Ledger, size=2)
     leader = cluster.wait_leader()
     (follower,) = set(cluster.local.nodes) - {leader}
-    session = os.urandom(16)
-    main, line = (Peer(cluster.local.addresses[leader], session, "", None) for _ in range(2))
-    with main.socket, line.socket:
+    address, session = cluster.local.addresses[leader], os.urandom(16)
+    main, commands, queries = (Peer(address, session, "", None) for _ in range(3))
+    add = wire.Call(1, 1, "Ledger", "add", None, msgspec.Raw(b"\x91\x07"), None)
+    with main.socket, commands.socket, queries.socket:
         main.send(wire.Bind("Ledger", {}, is_resumed=False))
         assert main.receive().has_command_lines
         assert isinstance(main.receive(), wire.Members)
-        line.send(wire.Attach("Ledger", has_thread=False, is_for_commands=True))
-        assert isinstance(line.receive(), wire.Attached)
+        commands.send(wire.Attach("Ledger", has_thread=False, is_for_commands=True))
+        assert isinstance(commands.receive(), wire.Attached)
+        assert queries.attach("Ledger", has_thread=False)
         cluster.pause(follower)  # The command stays open.
         try:
-            for peer in (main, line):
-                peer.send(wire.Call(1, 1, "Ledger", "add", None, msgspec.Raw(b"\x91\x07"), None))
+            for peer in (main, commands):
+                peer.send(add)
                 peer.ping()
+            queries.send(wire.Call(1, 0, "Ledger", "read", None, msgspec.Raw(b"\x90"), None))
+            queries.ping()
         finally:
             cluster.resume(follower)
-        # If the pause has cost the node its leadership, the answer is a redirect.
+        # If the pause has cost the node its leadership, the answers are redirects.
         assert isinstance(main.receive(), wire.Reply | wire.Redirect)
+        assert isinstance(queries.receive(), wire.Reply | wire.Redirect)
 
 
 def test_threads_that_share_a_stub_outlive_two_leaders(local_cluster, monkeypatch):

@@ -61,7 +61,7 @@ class Loan:
         # A failure may be a refusal, or the end of the session. The loop knows what follows.
         if type(answer) is wire.Reply and self._unanswered.pop(number, None) is not None:
             return answer
-        # The node answers only the last copy, and would count this one as running for ever.
+        # A node answers only a command's last copy, and would count this one as open for ever.
         line.is_broken |= answer is None
         call.line_answer = answer
         return None

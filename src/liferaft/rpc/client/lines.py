@@ -103,6 +103,8 @@ class Lines:
         self._tasks = _Pool[TaskLine](1)
         self._pools: tuple[_Pool[Any], ...] = self._threads, self._loop, self._commands, self._tasks
         self._loan: Loan | None = None
+        # The line for commands, while the loop reads it in place of its thread.
+        self._late_line: ThreadLine | None = None
         handshake = calls.handshake
         self._pool_of = {
             name: self._threads if name in (handshake.thread_methods or ()) else self._loop
@@ -190,10 +192,18 @@ class Lines:
 
     def continue_command(self, call: ThreadCall) -> None:
         """Take over a call from its thread, if it has been on the line for commands."""
-        if call.line in self._commands.lines:
-            self._end_loan()
-            if call.pending is not None and not call.done():
-                self._driver.continue_adopted(call.pending, call.line_answer)
+        line = call.line
+        if line is None or line not in self._commands.lines:
+            return
+        self._end_loan()
+        if call.pending is None or call.done():
+            return
+        if line.is_broken:
+            # A busy leader may still defer that copy. Unless the call learns of each deferral, it
+            # cannot end with `Overloaded`, which says that nothing was executed.
+            self._late_line = line
+            self._event_loop.add_reader(line.socket.descriptor, self._read_late_answer, call, line)
+        self._driver.continue_adopted(call.pending, call.line_answer)
 
     def line_for(self, request: CallRequest) -> TaskLine | None:
         """See `LinePool`."""
@@ -290,9 +300,22 @@ class Lines:
             self._loan = None
             loan.end(self._driver)
 
+    def _read_late_answer(self, call: ThreadCall, line: ThreadLine) -> None:
+        self._stop_reading(line)
+        answer = line.receive()
+        # After the end of the main connection, the number may belong to another session.
+        if answer is not None and call.pending is not None and not line.is_closing:
+            self._driver.continue_adopted(call.pending, answer)
+
+    def _stop_reading(self, line: ThreadLine) -> None:
+        if line is self._late_line:
+            self._late_line = None
+            self._event_loop.remove_reader(line.socket.descriptor)
+
     def _discard(self, line: ThreadLine) -> None:
         """Close a line, unless a thread uses it."""
         if line.user.setdefault(0, None) is None:
+            self._stop_reading(line)
             line.socket.close()
             self._forget(line)
 

@@ -7,8 +7,8 @@ lines, and remembers those that have ended, because their clients may still clai
 
 The event loop reads a line if its methods run there. Otherwise a thread does: see `line_threads`.
 
-The lines of a cluster's node need none of this. They carry only queries, which may run twice, and
-remain ordinary connections: see `ServedConnection`.
+The lines of a cluster's node need none of this. A query may run twice, and a command has a number
+of the replicated session. So these lines remain ordinary connections: see `ServedConnection`.
 """
 
 import asyncio
