@@ -135,4 +135,24 @@ LOOP = (
     ),
 )
 
-MUTANTS = (*THREAD, *LOOP)
+LATE_COPY = "test_a_line_ignores_only_the_copy_of_a_command_that_is_open_on_the_main_connection"
+
+NODE = (
+    Mutant(
+        "give_a_line_for_commands_its_own_session",
+        Edit("ServedConnection.new_node_line", "not frame.is_for_commands", "True"),
+        test="test_a_command_on_a_line_has_a_number_of_the_session",
+    ),
+    Mutant(
+        "let_a_late_copy_on_a_line_take_the_reply",
+        Edit("RpcProtocol._serve", "call.number in main.in_flight", "False"),
+        test=LATE_COPY,
+    ),
+    Mutant(
+        "ignore_a_query_with_the_number_of_an_open_command",
+        Edit("RpcProtocol._serve", "main.session == session", "True"),
+        test=LATE_COPY,
+    ),
+)
+
+MUTANTS = (*THREAD, *LOOP, *NODE)

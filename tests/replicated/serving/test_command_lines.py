@@ -29,7 +29,7 @@ from liferaft.rpc.transport.line_socket import LineSocket
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import Deferral, decode_frame, encode_deferral, encode_failure
 from liferaft.testing.local import RunningCluster, object_options
-from tests.rpc.lines import TIMEOUT, Peer, until
+from tests.rpc.lines import TIMEOUT, until
 from tests.rpc.objects import connection_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -553,34 +553,6 @@ def test_a_node_of_an_earlier_release_gets_no_command_on_a_line(node, monkeypatc
         writer.add()
     assert 0 == writer.connection.lines._commands.misses
     assert () == writer.connection.lines._commands.lines
-
-
-def test_a_node_ignores_only_the_late_copy_of_a_command_that_is_open(local_cluster):
-    cluster = local_cluster(Ledger, size=2)
-    leader = cluster.wait_leader()
-    (follower,) = set(cluster.local.nodes) - {leader}
-    address, session = cluster.local.addresses[leader], os.urandom(16)
-    main, commands, queries = (Peer(address, session, "", None) for _ in range(3))
-    add = wire.Call(1, 1, "Ledger", "add", None, msgspec.Raw(b"\x91\x07"), None)
-    with main.socket, commands.socket, queries.socket:
-        main.send(wire.Bind("Ledger", {}, is_resumed=False))
-        assert main.receive().has_command_lines
-        assert isinstance(main.receive(), wire.Members)
-        commands.send(wire.Attach("Ledger", has_thread=False, is_for_commands=True))
-        assert isinstance(commands.receive(), wire.Attached)
-        assert queries.attach("Ledger", has_thread=False)
-        cluster.pause(follower)  # The command stays open.
-        try:
-            for peer in (main, commands):
-                peer.send(add)
-                peer.ping()
-            queries.send(wire.Call(1, 0, "Ledger", "read", None, msgspec.Raw(b"\x90"), None))
-            queries.ping()
-        finally:
-            cluster.resume(follower)
-        # If the pause has cost the node its leadership, the answers are redirects.
-        assert isinstance(main.receive(), wire.Reply | wire.Redirect)
-        assert isinstance(queries.receive(), wire.Reply | wire.Redirect)
 
 
 def test_threads_that_share_a_stub_outlive_two_leaders(local_cluster, monkeypatch):
