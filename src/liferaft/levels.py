@@ -34,7 +34,10 @@ EVERYDAY_LEVEL: Final = 6
 """From these rules on, a command may pass a `timedelta` as a duration, and the reply to a command
 names the subclass of a declared exception."""
 
-LEVEL: Final = EVERYDAY_LEVEL
+NEXT_JOB_LEVEL: Final = 7
+"""From these rules on, a worker may complete a job and take the next with one command."""
+
+LEVEL: Final = NEXT_JOB_LEVEL
 """The level of this program. Raise it if older programs would misunderstand a new feature."""
 
 conditions: Final[list[Callable[[int], bool]]] = []

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft.errors import BadInput
-from liferaft.levels import FIRST_LEVEL, STRICT_LEVEL
+from liferaft.errors import BadInput, Refused
+from liferaft.levels import FIRST_LEVEL, NEXT_JOB_LEVEL, STRICT_LEVEL
 from liferaft.recipes import JobLost
 from liferaft.recipes.queue import DEAD_SECONDS, KEY_SECONDS, Job, JobQueue
 from liferaft.replicated.state.digest import encoded_state
@@ -74,6 +74,42 @@ def test_a_job_returns_when_it_is_not_extended_and_the_old_worker_has_lost_it(la
         lab.stub.extend(first.id, first.token, 10)
     with refused(lab.object, JobLost):
         lab.stub.complete(first.id, first.token)
+
+
+def test_one_command_completes_a_job_and_takes_the_next(lab: Lab) -> None:
+    lab.stub.put("q", b"a")
+    lab.stub.put("q", b"b")
+    first = lab.take()
+    second = lab.stub.complete_and_take(first.id, first.token, "q", 10)
+
+    assert (b"b", "running", 1) == (second.data, second.state, second.attempt)
+    assert 0 == lab.stub.complete_and_take(second.id, second.token, "q", 10)
+    assert [] == lab.stub.queues()
+
+
+def test_a_failed_command_neither_completes_a_job_nor_takes_one(lab: Lab) -> None:
+    lab.stub.put("q", b"a")
+    lab.stub.put("q", b"b")
+    job = lab.take()
+
+    with refused(lab.object, JobLost):
+        lab.stub.complete_and_take(job.id, job.token + 1, "q", 10)
+    with refused(lab.object, BadInput):
+        lab.stub.complete_and_take(job.id, job.token, "", 10)
+    with refused(lab.object, BadInput):
+        lab.stub.complete_and_take(job.id, job.token, "q", 0)
+
+
+def test_the_next_job_is_offered_only_if_all_nodes_know_the_command(lab: Lab) -> None:
+    lab.stub.put("q", b"a")
+    job = lab.take()
+    lab.use_rules(NEXT_JOB_LEVEL - 1)
+
+    assert not lab.stub.offers_next_job()
+    with refused(lab.object, Refused, "upgrade liferaft"):
+        lab.stub.complete_and_take(job.id, job.token, "q", 10)
+    lab.use_rules(NEXT_JOB_LEVEL)
+    assert lab.stub.offers_next_job()
 
 
 def test_the_back_off_doubles_and_the_last_failure_makes_a_dead_letter(lab: Lab) -> None:

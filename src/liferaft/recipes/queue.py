@@ -10,7 +10,8 @@ attempt has its own token.
 
 An idle worker gets a *ticket*, and waits until `called` returns for it. A new job calls one ticket,
 so it wakes one worker. The worker then takes the job with a command. A ticket holds no job, so a
-worker that died while it waited costs no attempt.
+worker that died while it waited costs no attempt. A busy worker needs no ticket: the command that
+completes its job also takes the next.
 
 All due times are in one table, and one timer handles them in slices. With a timer for each job, a
 million jobs that are due together would stop the cluster for seconds.
@@ -23,7 +24,8 @@ from typing import Final, Literal, TypeVar, get_args
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded
+from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded, Refused
+from liferaft.levels import NEXT_JOB_LEVEL
 from liferaft.recipes import table
 from liferaft.recipes.errors import JobLost, check_limit, check_name, check_range, check_seconds
 from liferaft.recipes.job_json import JSON_MARK, json_text
@@ -35,6 +37,7 @@ from liferaft.replicated.object_api import (
     changed,
     depends_on,
     generation,
+    has_rules_of,
     has_strict_rules,
     monotonic,
     now,
@@ -359,6 +362,25 @@ class JobQueue:
         if job.token == 0 or job.token != token:
             raise JobLost(f"job {job_id} was taken by another worker. Nothing was changed")
         self.delete(job.queue, job_id)
+
+    @query
+    def offers_next_job(self) -> bool:
+        """Return whether a client may call `complete_and_take`, which older nodes do not know."""
+        return has_rules_of(NEXT_JOB_LEVEL)
+
+    @raises(BadInput, JobLost)
+    def complete_and_take(
+        self, job_id: int, token: int, queue: str, visibility: float
+    ) -> Job | int:
+        """Do the same as `complete`, and then as `take` without a wait. An error does neither."""
+        if not has_rules_of(NEXT_JOB_LEVEL):
+            # An older node changes nothing for an unknown command, so the replicas would differ.
+            raise Refused("nothing was changed: upgrade liferaft on all nodes first")
+        # `take` would check these only after the job is completed.
+        check_name("the queue's name", queue)
+        check_seconds("visibility", visibility, VISIBILITY_MIN)
+        self.complete(job_id, token)
+        return self.take(queue, visibility)
 
     @raises(BadInput, JobLost)
     def fail(

@@ -21,6 +21,7 @@ The path of a job:
 2. The pool calls the handler within its time limit. `blocking` passes a blocking handler to a
    thread, and `liferaft.cli.guarded_command` runs a command.
 3. `outcome` decides whether an exception is a failure or an interruption, and `jobs` reports that.
+   The command that completes a job also takes the task's next one.
 4. SIGTERM reaches all pools of a process through `liferaft.client.termination`, and
    `candidacy` then ends the process's calls of `lead`.
 """

@@ -239,6 +239,12 @@ class AsyncHelper(Generic[ObjectT]):
         task.add_done_callback(self._forget)
         return task
 
+    def _start_report(self, work: Coroutine[Any, Any, ResultT]) -> asyncio.Task[ResultT]:
+        """Do the same as `_start`, but let `close` wait a moment for `work`."""
+        task = self._start(work)
+        self._reports.add(task)
+        return task
+
     async def _deliver(
         self, call: Callable[[], Awaitable[object]], wait: float = RELEASE_WAIT
     ) -> bool:
@@ -246,11 +252,10 @@ class AsyncHelper(Generic[ObjectT]):
 
         Return whether it has succeeded within `wait` seconds.
         """
-        task = self._start(persist(call))
-        self._reports.add(task)
+        task = self._start_report(persist(call))
         # Unlike `wait_for`, `wait` leaves the task running after a timeout or a cancellation.
         await asyncio.wait([task], timeout=wait)
-        return task.done() and not task.cancelled() and task.exception() is None
+        return has_succeeded(task)
 
     def _forget(self, task: asyncio.Task[Any]) -> None:
         self._tasks.pop(task, None)
@@ -269,6 +274,11 @@ class AsyncHelper(Generic[ObjectT]):
         renewal = Renewal(process.monotonic, granted, began, lambda: persist(renew))
         renewal.task = self._start(renewal.run(seconds / RENEWALS_PER_LEASE))
         return renewal
+
+
+def has_succeeded(task: asyncio.Future[Any]) -> bool:
+    """Return whether a task has ended with a result."""
+    return task.done() and not task.cancelled() and task.exception() is None
 
 
 def describe(error: Exception) -> str:

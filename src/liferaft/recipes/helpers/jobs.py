@@ -11,7 +11,7 @@ from typing import Any, Final, Generic, overload
 
 from typing_extensions import override
 
-from liferaft.errors import DeadlineExceeded, UsageError
+from liferaft.errors import DeadlineExceeded, InterfaceMismatch, LiferaftError, UsageError
 from liferaft.recipes.errors import (
     JobLost,
     NotGranted,
@@ -24,8 +24,10 @@ from liferaft.recipes.helpers.base import (
     TEMPORARY,
     Cluster,
     describe,
+    has_succeeded,
     log,
     pause_after,
+    persist,
 )
 from liferaft.recipes.helpers.blocking import (
     as_attempt,
@@ -53,6 +55,9 @@ from liferaft.system.iteration import never_cut_short
 
 TICKET_SECONDS: Final = 30.0
 """An idle worker asks for a new ticket after this time."""
+
+OFFER_SECONDS: Final = 30.0
+"""Until all nodes know `complete_and_take`, a busy worker asks for it again after this time."""
 
 CONCURRENCY_MAX: Final = 1000
 
@@ -120,6 +125,31 @@ class _Attempt(Generic[ValueT]):
         was_cancelled = calling_thread.get() is None and task not in self.renewal.grants
         if not (was_cancelled or task._has_shown_loss):  # noqa: SLF001 - not a public attribute
             self.is_done = True
+
+    def stop_renewal(self) -> float:
+        """End the renewals, and return the seconds for which the worker waits for its report."""
+        # Read this before `stop` sets it to 0. The report may take the rest of the lease, because
+        # no other worker gets the job until then. A completion also counts later.
+        seconds = max(self.renewal.seconds_left, RELEASE_WAIT if self.is_done else 0)
+        self.renewal.stop()
+        return seconds
+
+
+@dataclass
+class _NextJob:
+    """Passes the job that came with a completion to the next round of the same task of a worker.
+
+    Nothing renews the job or gives it back while it is `taken`. So it is stored only if it
+    `is_wanted`, and the task must not wait for anything until it holds the job.
+    """
+
+    is_wanted: Callable[[], bool]
+    taken: tuple[Job, float] | None = None  # with the time from which its lease counts
+
+    def pop(self) -> tuple[Job, float] | None:
+        taken = self.taken
+        self.taken = None
+        return taken
 
 
 class _Isolation:
@@ -220,6 +250,8 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         self._values: Values[ValueT] = Values(value_type)
         self._visibility = visibility
         self._attempts: dict[int, _Attempt[ValueT]] = {}
+        self._offered_by: str | None = None  # the cluster that knows `complete_and_take`
+        self._asked_at = -math.inf
 
     @override
     def _reset(self) -> None:
@@ -288,7 +320,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
                 completion. It may run again.
             BadInput: if the job does not fit the queue's type. Its attempt has failed.
         """
-        async with self._next(timeout, _Isolation()) as attempt:
+        async with self._next(timeout, _Isolation(), _NextJob(lambda: False)) as attempt:
             _check_value(attempt.task)
             yield attempt.task
 
@@ -429,10 +461,11 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         isolation: _Isolation,
         pool: Pool,
     ) -> None:
+        next_job = _NextJob(lambda: not (pool.is_stopping or isolation.has_suspect))
         while True:
             task = None
             try:
-                async with self._next(None, isolation) as attempt:
+                async with self._next(None, isolation, next_job) as attempt:
                     task = attempt.task
                     pool.begin_work()
                     _check_value(task)
@@ -455,7 +488,9 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
     # Holding a job.
 
     @asynccontextmanager
-    async def _holding(self, job: Job, began: float) -> AsyncIterator[_Attempt[ValueT]]:
+    async def _holding(
+        self, job: Job, began: float, next_job: _NextJob
+    ) -> AsyncIterator[_Attempt[ValueT]]:
         """Renew a job during the block, and report the block's outcome."""
         stub = await self._connected()
         seconds = self._client.process.lease_seconds(self._visibility)
@@ -478,19 +513,15 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
                 is_failure = not (was_stopped or is_interruption(error))
                 await self._report_unfinished(attempt, as_failure(error) if is_failure else None)
                 raise
-        if not await self._report(attempt, partial(self._complete, attempt)):
+        if next_job.is_wanted() and self._is_next_job_offered(stub):
+            is_confirmed = await self._report_and_take(stub, attempt, next_job)
+        else:
+            complete = partial(self._complete, attempt)
+            is_confirmed = await self._deliver(complete, attempt.stop_renewal())
+        if not is_confirmed:
             raise JobLost(
                 f"job {job.id} is done, but the cluster has not confirmed that: it may run again"
             )
-
-    async def _report(
-        self, attempt: _Attempt[ValueT], call: Callable[[], Awaitable[object]]
-    ) -> bool:
-        # Read this before `stop` sets it to 0. The report may take the rest of the lease, because
-        # no other worker gets the job until then. A completion also counts later.
-        seconds = max(attempt.renewal.seconds_left, RELEASE_WAIT if attempt.is_done else 0)
-        attempt.renewal.stop()
-        return await self._deliver(call, seconds)
 
     async def _report_unfinished(
         self, attempt: _Attempt[ValueT], error: Exception | None, pause: float = 0.0
@@ -507,7 +538,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
             text = self._client.process.format_traceback(error) if is_last else ""
             traceback = text[-TRACEBACK_CHARACTERS_MAX:]
             call = partial(acall, stub.fail, job.id, job.token, describe(error), traceback, pause)
-        await self._report(attempt, call)
+        await self._deliver(call, attempt.stop_renewal())
 
     async def _complete(self, attempt: _Attempt[ValueT]) -> None:
         assert self._stub is not None
@@ -522,9 +553,53 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
 
     # Taking a job.
 
+    def _is_next_job_offered(self, stub: JobQueue) -> bool:
+        """Return the cluster's last answer. A new question must not delay a completion."""
+
+        async def ask() -> None:
+            # A leader of an older release lacks the query too.
+            with suppress(InterfaceMismatch, *TEMPORARY):
+                if await acall(stub.offers_next_job):
+                    self._offered_by = self._known.identity
+
+        # A cluster that was restored from an older backup may have older nodes again.
+        is_offered = self._offered_by == self._known.identity
+        if not is_offered and self._client.process.monotonic() >= self._asked_at + OFFER_SECONDS:
+            self._asked_at = self._client.process.monotonic()
+            self._start(ask())
+        return is_offered
+
+    async def _report_and_take(
+        self, stub: JobQueue, attempt: _Attempt[ValueT], next_job: _NextJob
+    ) -> bool:
+        """Complete a job and take `next_job`. Return whether the completion is confirmed."""
+        began = self._client.process.monotonic()
+        taking = self._start_report(self._complete_and_take(stub, attempt))
+        await self._wait_for_job(stub, taking, attempt.stop_renewal())
+        if not has_succeeded(taking) or not next_job.is_wanted() or self._is_too_late(began):
+            await self._give_back(stub, taking)
+        elif isinstance(job := taking.result(), Job):
+            next_job.taken = job, began
+        return has_succeeded(taking)
+
+    async def _complete_and_take(self, stub: JobQueue, attempt: _Attempt[ValueT]) -> Job | int:
+        job_id = attempt.job.id
+        seconds = self._client.process.lease_seconds(self._visibility)
+        try:
+            answer = await acall(
+                stub.complete_and_take, job_id, attempt.token, self._queue, seconds
+            )
+        except LiferaftError:
+            # Each repetition could take a further job. `complete` is safe to repeat, and it raises
+            # the error again if that concerns the finished job.
+            await persist(partial(self._complete, attempt))
+            return 0
+        self._attempts.pop(job_id, None)
+        return answer
+
     @asynccontextmanager
     async def _next(
-        self, timeout: Duration | None, isolation: _Isolation
+        self, timeout: Duration | None, isolation: _Isolation, next_job: _NextJob
     ) -> AsyncIterator[_Attempt[ValueT]]:
         """Wait for a job, and hold it."""
         timeout = None if timeout is None else check_duration("timeout", timeout)
@@ -533,10 +608,9 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         stub = await self._connected(timeout)
         while True:
             async with isolation.sharing():
-                began = self._client.process.monotonic()
                 wait = max(0.0, min(TICKET_SECONDS, end - clock()))
                 try:
-                    answer = await self._take(stub, wait)
+                    answer, began = next_job.pop() or await self._take(stub, wait)
                 except TEMPORARY as error:
                     if not wait:
                         raise
@@ -546,7 +620,7 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
                     if refusal := self._refusal_of(stub, answer, isolation):
                         await self._deliver(refusal)
                         continue
-                    async with self._holding(answer, began) as attempt:
+                    async with self._holding(answer, began, next_job) as attempt:
                         if answer.is_suspect:
                             await isolation.wait_until_alone()
                         yield attempt
@@ -573,32 +647,45 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
             return partial(give_back, EXIT_PAUSE)
         return give_back if job.is_suspect and isolation.has_suspect else None
 
-    async def _take(self, stub: JobQueue, wait: float) -> Job | int:
-        """Call `JobQueue.take`. Give the job back if it comes too late, so it loses no attempt."""
-
-        async def give_back() -> None:
-            await asyncio.wait([taking])
-            if not taking.exception() and isinstance(job := taking.result(), Job):
-                await acall(stub.give_back, job.id, job.token)
-
+    async def _take(self, stub: JobQueue, wait: float) -> tuple[Job | int, float]:
+        """Return the answer of `JobQueue.take`, and the time from which a job's lease counts."""
         began = self._client.process.monotonic()
         seconds = self._client.process.lease_seconds(self._visibility)
         taking = asyncio.ensure_future(acall(stub.take, self._queue, seconds, wait))
         # After `close` nothing awaits the call, and asyncio would log its `StubClosed`.
         taking.add_done_callback(lambda _: taking.cancelled() or taking.exception())
+        await self._wait_for_job(stub, taking)
+        answer = taking.result()
+        if self._is_too_late(began):
+            await self._give_back(stub, taking)
+            raise DeadlineExceeded("the cluster answered after the visibility timeout")
+        return answer, began
+
+    async def _wait_for_job(
+        self, stub: JobQueue, taking: asyncio.Future[Job | int], timeout: float | None = None
+    ) -> None:
         try:
             # The cluster may execute the call even if it is cancelled here. Only its reply has the
             # token with which the job can be given back.
-            await asyncio.wait([taking])
+            await asyncio.wait([taking], timeout=timeout)
         except asyncio.CancelledError:
-            await self._deliver(give_back)
+            await self._give_back(stub, taking)
             raise
-        answer = taking.result()
-        # The lease counts from `began`, so this job would be lost before its handler starts.
-        if self._client.process.monotonic() >= began + VALID_PART * seconds:
-            await self._deliver(give_back)
-            raise DeadlineExceeded("the cluster answered after the visibility timeout")
-        return answer
+
+    def _is_too_late(self, began: float) -> bool:
+        """Return whether a job requested at `began` would be lost before its handler starts."""
+        process = self._client.process
+        return process.monotonic() >= began + VALID_PART * process.lease_seconds(self._visibility)
+
+    async def _give_back(self, stub: JobQueue, taking: asyncio.Future[Job | int]) -> None:
+        """Give back the job that a call has taken or still takes, so that it loses no attempt."""
+
+        async def give_back() -> None:
+            await asyncio.wait([taking])
+            if has_succeeded(taking) and isinstance(job := taking.result(), Job):
+                await acall(stub.give_back, job.id, job.token)
+
+        await self._deliver(give_back)
 
 
 class Jobs(BlockingWorker[AsyncJobs[ValueT]]):

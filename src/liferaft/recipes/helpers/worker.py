@@ -136,6 +136,11 @@ class Pool:
                     task.cancel()
         self._changed.set()
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether no further work may begin."""
+        return self._is_stopping
+
     def begin_work(self) -> None:
         """Declare that `stop` must not cancel the current task."""
         self._busy.add(self._current_task())
