@@ -244,8 +244,10 @@ class Queue(Scenario):
             tasks.create_task(self._clear_forever(jobs, client))
             while True:
                 await asyncio.sleep(self._random.expovariate(4))
-                with self._counting_refusals():
-                    await self._put(jobs, client.process.new_name())
+                # After a burst, workers take their next jobs with the command of a completion.
+                for _ in range(self._random.choice((1, 1, 8))):
+                    with self._counting_refusals():
+                        await self._put(jobs, client.process.new_name())
 
     async def _put(self, jobs: AsyncJobs, name: str) -> None:
         unique, attempts = self._random.choice((None, None, "a", "b")), self._random.choice((1, 3))
