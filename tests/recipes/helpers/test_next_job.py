@@ -191,7 +191,8 @@ async def test_a_job_that_arrives_after_an_outage_is_given_back(cluster, calls):
         calls.before["complete_and_take"] = lambda: cut_off(cluster, "app-1")
         await asyncio.sleep(1)
         await worker.jobs.stop()
-        await worker.task
+        await asyncio.wait([worker.task], timeout=10)
+        assert worker.task.done()
         cluster.heal()
         await asyncio.sleep(5)
 
