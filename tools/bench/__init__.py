@@ -11,6 +11,7 @@
   `rpc_servers` and `rpc_clients` serve and call it with each library.
 - `everyday` measures reading a range, an upload, a put beside watchers, and `liferaft status`.
 - The package `actors` measures actors, beside Restate and PostgreSQL.
+- `jobs` compares the workers of a job queue with those of RQ, which `rq_queue` runs.
 - `upgrade` measures the pause after a change of a class.
 - `samples` defines the options and the results of a section, and `builds` finds the builds of
   liferaft that are compared: the working tree and an earlier commit.

@@ -53,6 +53,7 @@ Other = Literal[
     "grpc",
     "restate",
     "postgresql",
+    "rq",
 ]
 Positive = Annotated[int, Parameter(validator=Number(gte=1))]
 Seconds = Annotated[float, Parameter(validator=Number(gt=0))]
@@ -82,17 +83,17 @@ def compare(
     ----------
     sections
         Any of first-call, large-results, rpc, key-value, everyday, etcd-api, failover, upgrade,
-        idle, actors and actor-size, which are on the page and are the default. Further sections are
-        actor-queries, actor-workers (methods that compute) and actor-ceiling (the leader's work
-        for a call). A pattern such as `'actor*'` is also allowed.
+        idle, jobs, actors and actor-size, which are on the page and are the default. Further
+        sections are actor-queries, actor-workers (methods that compute) and actor-ceiling (the
+        leader's work for a call). A pattern such as `'actor*'` is also allowed.
     rounds
         Number of times that each system is measured. The sections first-call, large-results and
         key-value are run three times with new servers, and each run has this number of rounds.
         upgrade, idle and actor-size always have one round.
     seconds
         Duration of one measurement. The section rpc uses a quarter of it, as does first-call
-        without pauses. large-results uses half, key-value twice as much, actor-ceiling 4 times, and
-        idle 60 times.
+        without pauses. large-results uses half, key-value and jobs twice as much, actor-ceiling 4
+        times, and idle 60 times.
     in_flight
         Number of concurrent calls of a client, or of separate clients in actor-ceiling, instead of
         the section's own; can be repeated. In key-value, it applies only to one client's writes.

@@ -29,6 +29,7 @@ PACKAGES: Final = {
     "httpx": "httpx",
     "pydantic": "pydantic",
     "psycopg": "psycopg",
+    "RQ": "rq",
 }
 """The Python distributions, by their names on the page."""
 
@@ -50,7 +51,7 @@ def current_origin(options: str) -> Origin:
     for name, package in PACKAGES.items():
         if found := next(iter(importlib.metadata.distributions(name=package)), None):
             versions[name] = found.version
-    for name in ("etcd", "h2load"):
+    for name in ("etcd", "h2load", "redis-server"):
         if program := shutil.which(name):
             versions[name] = _version_of(program)
     if restate.is_available():

@@ -48,7 +48,7 @@ _REPEATING: Final = f"""\
 
 On Linux, `make bench` repeats all measurements and writes this page. It leaves out the systems that
 are not installed. For etcd, install Debian's packages etcd-server, etcd-client and nghttp2-client.
-The comparison of actors needs PostgreSQL, and npm to download Restate.
+RQ needs redis-server. The comparison of actors needs PostgreSQL, and npm to download Restate.
 
 The command below each table prints its figures with their ranges, and `--all-cases` adds further
 loads. [results.json](../../{RESULTS}) has the ranges behind this page, further

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from tools.bench.actors.calls import LOADS
 from tools.bench.everyday import PUT, RANGE, STATUS, UNWATCHED, UPLOAD
+from tools.bench.jobs import CONCURRENCIES, RQ_CLASSES
 from tools.bench.large_results import CASES
 from tools.bench.replication import ETCD_CPP, ETCD_PYTHON, IDLE_CPU, IDLE_MEMORY, IDLE_TRAFFIC
 
@@ -211,6 +212,21 @@ TOPICS: Final = {
         tuple(Row(case, case, "cost") for case in (IDLE_CPU, IDLE_MEMORY, IDLE_TRAFFIC)),
         ("etcd",),
         {"etcd": ("etcd",)},
+    ),
+    "jobs": Topic(
+        "Jobs",
+        """
+        One worker drains a full [queue](../guides/recipes/job-queues.md) of jobs that do nothing.
+        liferaft has three nodes, and runs eight jobs on eight threads, for which RQ needs eight
+        worker processes. RQ's default worker forks for each job. Its `SimpleWorker` does not, so it
+        is the fair comparison. RQ keeps no results here, and logs only warnings.
+
+        **Redis does less work.** It syncs each write to the disk here, but keeps only one copy.
+        """,
+        "Jobs per second",
+        tuple(Row(case, case) for case in CONCURRENCIES),
+        tuple(RQ_CLASSES),
+        {"the best": tuple(RQ_CLASSES)},
     ),
     "actors": Topic(
         "Actors",
