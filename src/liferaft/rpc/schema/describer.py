@@ -263,6 +263,7 @@ class TypeDescriber:
                         self._catalog.note_group(first, keys, self._definitions)
                     return keys[first]
                 cls, entry, waiting = path.pop()
+                variant: tuple[bool | str, ...]
                 variant = self._is_for_signature, *map(keys.__getitem__, entry.named)
                 if variant not in entry.definitions:
                     describe = self._enum if type(entry.info) is types.EnumType else self._fields
