@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft.errors import BadInput, Refused
+from liferaft.errors import BadInput
 from liferaft.levels import FIRST_LEVEL, NEXT_JOB_LEVEL, STRICT_LEVEL
 from liferaft.recipes import JobLost
 from liferaft.recipes.queue import DEAD_SECONDS, KEY_SECONDS, Job, JobQueue
@@ -106,7 +106,7 @@ def test_the_next_job_is_offered_only_if_all_nodes_know_the_command(lab: Lab) ->
     lab.use_rules(NEXT_JOB_LEVEL - 1)
 
     assert not lab.stub.offers_next_job()
-    with refused(lab.object, Refused, "upgrade liferaft"):
+    with refused(lab.object, BadInput, "upgrade liferaft"):
         lab.stub.complete_and_take(job.id, job.token, "q", 10)
     lab.use_rules(NEXT_JOB_LEVEL)
     assert lab.stub.offers_next_job()

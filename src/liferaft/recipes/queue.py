@@ -24,7 +24,7 @@ from typing import Final, Literal, TypeVar, get_args
 from msgspec import Struct
 from msgspec.structs import replace
 
-from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded, Refused
+from liferaft.errors import BadInput, LimitReached, NotYet, QuotaExceeded
 from liferaft.levels import NEXT_JOB_LEVEL
 from liferaft.recipes import table
 from liferaft.recipes.errors import JobLost, check_limit, check_name, check_range, check_seconds
@@ -375,7 +375,7 @@ class JobQueue:
         """Do the same as `complete`, and then as `take` without a wait. An error does neither."""
         if not has_rules_of(NEXT_JOB_LEVEL):
             # An older node changes nothing for an unknown command, so the replicas would differ.
-            raise Refused("nothing was changed: upgrade liferaft on all nodes first")
+            raise BadInput("nothing was changed: upgrade liferaft on all nodes first")
         # `take` would check these only after the job is completed.
         check_name("the queue's name", queue)
         check_seconds("visibility", visibility, VISIBILITY_MIN)

@@ -5,7 +5,7 @@ import functools
 
 import pytest
 
-from liferaft.errors import InterfaceMismatch
+from liferaft.errors import InterfaceMismatch, SessionExpired, Unreachable
 from liferaft.levels import LEVEL, NEXT_JOB_LEVEL
 from liferaft.recipes import AsyncJobs
 from liferaft.recipes.helpers import jobs as helper
@@ -218,15 +218,61 @@ async def test_a_job_that_arrives_too_late_for_its_lease_uses_no_attempt(cluster
 @pytest.mark.slow
 @job_queue
 async def test_a_call_with_an_unknown_outcome_is_not_repeated(cluster, calls, caplog):
-    async with Worker(cluster, 2, timeout=1) as worker:
-        calls.before["complete_and_take"] = lambda: cut_off(cluster, "app-1")
-        await asyncio.sleep(1.5)
-        cluster.heal()
+    def expire():
+        raise SessionExpired("it may have run")
+
+    async with Worker(cluster, 2) as worker:
+        calls.before["complete_and_take"] = expire
         await asyncio.sleep(2)
 
         assert 1 == calls.count("complete_and_take")
         assert {} == await worker.attempts("running")
         assert "not confirmed" not in caplog.text
+
+
+@pytest.mark.slow
+@job_queue
+async def test_a_reply_that_comes_after_the_clients_timeout_costs_no_attempt(cluster, calls):
+    def drop_replies():
+        hosts = [host for host in cluster.world.client_hosts if host.startswith("app-1:")]
+        cluster.cut(*((node, host) for host in hosts for node in cluster.nodes))
+
+    async with Worker(cluster, 3, timeout=1) as worker:
+        calls.before["complete_and_take"] = drop_replies
+        await asyncio.sleep(3)
+        cluster.heal()
+        await asyncio.sleep(5)
+
+        assert first_attempts(0, 1, 2) == worker.runs
+
+
+@job_queue
+async def test_the_lease_of_the_next_job_counts_from_before_its_command(cluster, monkeypatch):
+    ages = []
+    holding = AsyncJobs._holding
+
+    def watched(jobs, job, began, next_job):
+        ages.append(jobs._client.process.monotonic() - began)
+        return holding(jobs, job, began, next_job)
+
+    monkeypatch.setattr(AsyncJobs, "_holding", watched)
+    async with Worker(cluster, 3):
+        await asyncio.sleep(0.5)
+
+    assert ages[2] > 0
+
+
+@job_queue
+async def test_a_question_that_fails_in_an_outage_logs_no_error(cluster, calls, caplog):
+    def fail():
+        raise Unreachable("no node answers")
+
+    calls.before["offers_next_job"] = fail
+    async with Worker(cluster, 2) as worker:
+        await asyncio.sleep(0.5)
+
+    assert first_attempts(0, 1) == worker.runs
+    assert "no node answers" not in caplog.text
 
 
 @pytest.mark.slow

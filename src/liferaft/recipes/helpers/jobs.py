@@ -586,11 +586,13 @@ class AsyncJobs(AsyncWorker[JobQueue], Generic[ValueT]):
         job_id = attempt.job.id
         seconds = self._client.process.lease_seconds(self._visibility)
         try:
-            answer = await acall(
-                stub.complete_and_take, job_id, attempt.token, self._queue, seconds
-            )
+            # After a timeout, a job that the call has taken would lose an attempt without running.
+            with deadline(math.inf):
+                answer = await acall(
+                    stub.complete_and_take, job_id, attempt.token, self._queue, seconds
+                )
         except LiferaftError:
-            # Each repetition could take a further job. `complete` is safe to repeat, and it raises
+            # Each new call could take a further job. `complete` is safe to repeat, and it raises
             # the error again if that concerns the finished job.
             await persist(partial(self._complete, attempt))
             return 0
