@@ -24,6 +24,7 @@ import liferaft
 from liferaft.rpc.wire.codec import ResultCodec
 from liferaft.serialization import values
 from liferaft.serialization.admission import admit_on_node
+from liferaft.serialization.context import Source
 from liferaft.serialization.converters import collections, untyped
 from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.errors import Mismatch
@@ -480,7 +481,7 @@ def test_a_long_list_of_models_imports_no_name():
     cls = pydantic.create_model("Model", name=pydantic.ImportString[str])
 
     with pytest.raises(Mismatch, match="would run code"):
-        ValueCodec(list[cls]).decode(encode([{"name": "os.sep"}] * COUNT), is_new=True)
+        ValueCodec(list[cls]).decode(encode([{"name": "os.sep"}] * COUNT), Source.NEW)
 
 
 def test_the_sender_refuses_an_attribute_that_counts_for_equality_but_is_no_field():

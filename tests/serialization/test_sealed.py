@@ -13,11 +13,11 @@ import liferaft
 from liferaft.rpc.schema.compatibility import Adapters, encoded_description
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.outlines import annotation_text
+from liferaft.serialization.context import sharing_records
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.sealed import members_of_sealed
-from liferaft.serialization.sharing import sharing_records
 from liferaft.serialization.stored.type_graph import annotation_of, graph_of
 from liferaft.serialization.values import JsonCodec, ValueCodec
 

@@ -21,10 +21,10 @@ from liferaft.rpc.schema.catalog import Catalog
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.serialization import hooks
 from liferaft.serialization.compiler import Compiler
+from liferaft.serialization.context import sharing_records
 from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.messagepack import encode
-from liferaft.serialization.sharing import sharing_records
 from liferaft.serialization.values import ValueCodec
 from liferaft.testing import ManualClock
 

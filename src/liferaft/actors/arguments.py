@@ -18,6 +18,7 @@ from liferaft.actors.state.untyped import UNTYPED_VALUE, as_written, needed_anno
 from liferaft.errors import InvalidArgument
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire.codec import encode
+from liferaft.serialization.context import Source
 from liferaft.serialization.corrections import Correction, without
 from liferaft.serialization.records.classes import attributes_of, is_record
 from liferaft.serialization.stored.forms import Form, forms_differ
@@ -102,7 +103,8 @@ def decode_arguments(method: MethodSignature, data: bytes, kind: MailKind) -> tu
     known = {name: each for name, each in arguments.defaults.items() if name in codec.names}
     # A message that its sender has accepted must run, even if its date is no longer in the future.
     is_new = arguments.checked_by == "worker" or (bool(arguments.checked_by) and kind != "message")
-    return codec.decode(codec.in_order(encode(arguments.given | known)), is_new=is_new)
+    ordered = codec.in_order(encode(arguments.given | known))
+    return codec.decode(ordered, source=Source.NEW if is_new else None)
 
 
 def _adapt_forms(method: MethodSignature, arguments: _Arguments) -> None:

@@ -36,5 +36,4 @@ class NewCallCheck:
                 for each in self._values_in(*codec.decode(arguments)):
                     codec.check(admission.check_carried, each)
         elif self.is_needed:
-            decode = partial(codec.decode, is_new=True)
-            run(lambda: codec.check(partial(admission.admit_on_node, decode), arguments))
+            run(lambda: codec.check(partial(admission.admit_on_node, codec.decode), arguments))

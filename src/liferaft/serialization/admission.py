@@ -3,132 +3,58 @@
 They apply only where a call is admitted. A log, a state, a mail or a job is decoded without them,
 because a refusal there would lose data, or change the result of a replay.
 
-A server decodes a new call inside `admit`. A node executes a command only after it is in the log,
+A server decodes a new call as `Source.NEW`. A node executes a command only after it is in the log,
 so the leader decodes it once more beforehand, if its annotations allow a costly value. Of a
 mail or a job the leader has no class, and `check_carried` reads only the bytes.
 """
 
-import dataclasses
-import numbers
-from collections import deque
-from collections.abc import Callable, Collection, Iterable
-from contextvars import ContextVar
+from collections.abc import Callable, Iterable
 from decimal import Decimal
 from typing import Any, Final, TypeVar
 
 import msgpack  # type: ignore[import-untyped]
 
 from liferaft.serialization import arrays
-from liferaft.serialization.errors import Mismatch
+from liferaft.serialization.context import Source, decode_from, validated_models
+from liferaft.serialization.converters.decimals import check_decimal_size
+from liferaft.serialization.errors import BeyondLimit, Mismatch
+from liferaft.serialization.import_strings import parts_of
 from liferaft.serialization.item_counts import check_item_counts
 from liferaft.serialization.messagepack import TYPE_EXTENSION
-from liferaft.serialization.standard_types import BASIC
+from liferaft.serialization.standard_containers import BAD_COUNTS, PLAIN_NUMBERS
 
-DataT = TypeVar("DataT")
 ValueT = TypeVar("ValueT")
 
 CARRIES: Final = "_liferaft_carries"
 """The attribute of a method in which `carries` keeps its function."""
 
-_is_admitting: Final = ContextVar("liferaft_is_admitting", default=False)
-_admitted_models: Final = ContextVar[list[Any] | None]("liferaft_admitted_models", default=None)
-
-is_admitting: Final = _is_admitting.get
-"""Returns whether the value that is being decoded is new, so that a converter may refuse it."""
-limits_decimals: Final = _admitted_models.get
-"""Returns None unless that value is an argument of a replicated object, and then its models."""
-
-_EXPONENT_MAX: Final = 400
-"""By how much the exponent of a `Decimal` in a model may exceed its length. In `int | Decimal`,
-pydantic computes all digits of 1e999999999, and 1 MB of 1e3999 takes it 5 s. Each `float` fits."""
-_DECIMAL_LENGTH_MAX: Final = 4000
-"""The characters of such a `Decimal`. pydantic's time grows with the square of their number."""
-_ZERO_EXPONENT_MAX: Final = 100_000
-"""The exponent of a zero in a call of a replicated object. Formatting writes that many digits."""
-
-_PLAIN_NUMBERS: Final = frozenset({int, float, bool})
 _COUNTER_NAME: Final = (TYPE_EXTENSION, b"collections.Counter")
 _COUNTER_BYTES: Final = bytes([TYPE_EXTENSION]) + _COUNTER_NAME[1]
-_BAD_COUNTS: Final = "Expected numbers as the counts of a `Counter`: use a `dict` for other values"
 
 
-class BeyondLimit(Mismatch):
-    """A new value fits its annotation, but would cost too much."""
-
-
-def admit(decode: Callable[[DataT], ValueT], data: DataT) -> ValueT:
-    """Return `decode(data)`, during which the converters apply the limits on a new value."""
-    token = _is_admitting.set(True)
+def admit_on_node(decode: Callable[..., ValueT], data: object) -> ValueT:
+    """Return what a codec's `decode` makes of the arguments of a new command or query."""
+    models: list[Any] = []
+    token = validated_models.set(models)
     try:
-        return decode(data)
+        value = decode(data, source=Source.NEW_ON_NODE)
     finally:
-        _is_admitting.reset(token)
+        validated_models.reset(token)
+    if models:
+        decode_from(Source.NEW_ON_NODE, _check_decimals_in, models)
+    return value
 
 
-def admit_on_node(decode: Callable[[DataT], ValueT], data: DataT) -> ValueT:
-    """Do the same as `admit`, and limit each `Decimal`: a huge one can halt all nodes."""
-    token = _admitted_models.set([None])  # It is never empty, so it is true.
-    try:
-        value = admit(decode, data)
-        # pydantic builds some of them from text, without a converter: in extra fields, or a union.
-        for part in parts_of(limits_decimals()):
-            if isinstance(part, Decimal):
-                check_decimal_size(part)
-        return value
-    finally:
-        _admitted_models.reset(token)
-
-
-def note_model(model: ValueT) -> ValueT:
-    """Return a model that pydantic has just validated, and let `admit_on_node` search it."""
-    if models := limits_decimals():
-        models.append(model)
-    return model
-
-
-def parts_of(value: object) -> list[Any]:
-    """Return a value, and all that its containers, models and dataclasses hold at any depth."""
-    parts: list[Any] = [value]
-    seen = set()
-    for part in parts:
-        if type(part) in BASIC or id(part) in seen:
-            continue
-        seen.add(id(part))
-        if isinstance(part, dict | list | tuple | set | frozenset | deque):
-            parts += [*part, *part.values()] if isinstance(part, dict) else part
-        elif hasattr(type(part), "__pydantic_root_model__"):
-            parts += vars(part), part.model_extra
-        elif dataclasses.is_dataclass(type(part)):
-            parts += [getattr(part, each.name, None) for each in dataclasses.fields(part)]
-    return parts
-
-
-def check_decimal_size(value: Decimal) -> None:
-    """Raise `Mismatch` for a number that would take pydantic long to check."""
-    length = len(str(value))
-    if length > _DECIMAL_LENGTH_MAX:
-        raise Mismatch(f"Expected a `Decimal` of at most {_DECIMAL_LENGTH_MAX} characters")
-    exponent_max = _EXPONENT_MAX + length
-    if value.is_zero():
-        # pydantic is quick with it, and multiplying lowers its exponent: interest makes it 0E-4052.
-        if not limits_decimals():
-            return
-        exponent_max = _ZERO_EXPONENT_MAX
-    if abs(value.adjusted()) > exponent_max:
-        raise Mismatch(f"Expected a `Decimal` with an exponent of at most ±{exponent_max}")
+def _check_decimals_in(models: list[Any]) -> None:
+    # pydantic builds some of them from text, without a converter: in extra fields, or a union.
+    for part in parts_of(models):
+        if isinstance(part, Decimal):
+            check_decimal_size(part)
 
 
 def may_have_counter(data: bytes) -> bool:
     """Return False if MessagePack has no `Counter` under `Any`."""
     return _COUNTER_BYTES in data
-
-
-def check_counts(counts: Collection[object]) -> None:
-    """Refuse a new `Counter` that Python cannot print, or whose `==` doubles with each level."""
-    if is_admitting() and not _PLAIN_NUMBERS.issuperset(map(type, counts)):
-        for each in counts:
-            if (type(each) is Decimal and each.is_nan()) or not isinstance(each, numbers.Number):
-                raise BeyondLimit(_BAD_COUNTS)
 
 
 def carries(values_in: Callable[..., Iterable[bytes]]) -> Callable[[ValueT], ValueT]:
@@ -161,14 +87,14 @@ def check_carried(data: bytes) -> None:
 
 
 def _summarize_map(pairs: list[tuple[Any, Any]]) -> object:
-    """Return `_PLAIN_NUMBERS` in place of a map whose values are numbers, and otherwise None."""
-    return _PLAIN_NUMBERS if all(type(each) in _PLAIN_NUMBERS for _, each in pairs) else None
+    """Return `PLAIN_NUMBERS` in place of a map whose values are numbers, and otherwise None."""
+    return PLAIN_NUMBERS if all(type(each) in PLAIN_NUMBERS for _, each in pairs) else None
 
 
 def _check_named(items: list[Any]) -> int | None:
     """Refuse an invalid `Counter`. Return 0 in place of a named number, and otherwise None."""
-    if items and items[0] == _COUNTER_NAME and items[-1] is not _PLAIN_NUMBERS:
-        raise BeyondLimit(_BAD_COUNTS)
+    if items and items[0] == _COUNTER_NAME and items[-1] is not PLAIN_NUMBERS:
+        raise BeyondLimit(BAD_COUNTS)
     return 0 if items and _is_named_number(items[0], items[-1]) else None
 
 

@@ -1,44 +1,31 @@
 """Keeps pydantic's `ImportString` from importing a name that came from the network.
 
-    value                       names
-    a new call, mail or job     all are refused
-    a result, a mail, a job     only what this process has imported already
-    the log, a state            are imported, because a replay must give the old result
+    `Source`           names
+    NEW, NEW_ON_NODE   all are refused
+    ACCEPTED           only what this process has imported already
+    LOG, and a state   are imported, because a replay must give the old result
 
 Only pydantic knows which text it will take for a name: in a union, even a plain dict may become a
 model. It has no hook for that, so `guarded` wraps the function with which it imports.
 """
 
+import dataclasses
 import functools
 import sys
 import weakref
+from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
 from typing import Any, Final
 
-from liferaft.serialization.admission import is_admitting, parts_of
-
-is_from_log: Final = ContextVar("liferaft_is_from_log", default=False)
-"""Whether a node is applying an entry, whose values were admitted before."""
+from liferaft.serialization.context import Source, current_source, is_pydantic_decoding
+from liferaft.serialization.standard_types import BASIC
 
 _REFUSAL: Final = (
     "an `ImportString` would run code that the sender chooses: give the field the type"
     " `Literal` or `str`, and look the name up yourself"
 )
-_is_decoding: Final = ContextVar("liferaft_is_decoding", default=False)
 _WITHOUT_IMPORTS: Final = weakref.WeakSet[type]()
 """Each model's schema has all models below it, so searching them again would be quadratic."""
-
-
-@contextmanager
-def reading_stored_calls() -> Iterator[None]:
-    """Let the values in a snapshot import their names, as they did in the log."""
-    token = is_from_log.set(True)
-    try:
-        yield
-    finally:
-        is_from_log.reset(token)
 
 
 def imports_names(schema: Any) -> bool:
@@ -68,18 +55,36 @@ def guarded(validate: Callable[[Any], Any], schema: Any) -> Callable[[Any], Any]
     is_lazy = bool(lazy) and imports_names([lazy, schema.get("definitions")])
 
     def validate_received(value: Any) -> Any:
-        token = _is_decoding.set(True)
+        token = is_pydantic_decoding.set(True)
         try:
             result = validate(value)
-            if not is_lazy or is_from_log.get():
+            if not is_lazy or current_source.get() is Source.LOG:
                 return result
-            if is_admitting() and any(isinstance(each, Iterator) for each in parts_of(result)):
+            is_new = current_source.get().is_new
+            if is_new and any(isinstance(each, Iterator) for each in parts_of(result)):
                 raise PermissionError(_REFUSAL)
             return list(result) if schema["type"] == "generator" else result
         finally:
-            _is_decoding.reset(token)
+            is_pydantic_decoding.reset(token)
 
     return validate_received
+
+
+def parts_of(value: object) -> list[Any]:
+    """Return a value, and all that its containers, models and dataclasses hold at any depth."""
+    parts: list[Any] = [value]
+    seen = set()
+    for part in parts:
+        if type(part) in BASIC or id(part) in seen:
+            continue
+        seen.add(id(part))
+        if isinstance(part, dict | list | tuple | set | frozenset | deque):
+            parts += [*part, *part.values()] if isinstance(part, dict) else part
+        elif hasattr(type(part), "__pydantic_root_model__"):
+            parts += vars(part), part.model_extra
+        elif dataclasses.is_dataclass(type(part)):
+            parts += [getattr(part, each.name, None) for each in dataclasses.fields(part)]
+    return parts
 
 
 @functools.cache
@@ -99,9 +104,9 @@ def _wrap_import() -> None:
     import_name = validators["_import_string_logic"]
 
     def checked(name: str) -> Any:
-        if not _is_decoding.get() or is_from_log.get():
+        if not is_pydantic_decoding.get() or current_source.get() is Source.LOG:
             return import_name(name)
-        if is_admitting():
+        if current_source.get().is_new:
             # Not a `ValueError`: a union would try its next member, and the log would get the name.
             raise PermissionError(_REFUSAL)
         return _already_imported(name.strip())

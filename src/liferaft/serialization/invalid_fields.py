@@ -15,8 +15,8 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from liferaft.serialization.admission import admit
 from liferaft.serialization.constraints import checkable, constrained, merged
+from liferaft.serialization.context import Source, decode_from
 from liferaft.serialization.converters.base import Converter, reachable
 from liferaft.serialization.converters.collections import (
     DictConverter,
@@ -72,7 +72,8 @@ def invalid_fields(
     with contextlib.suppress(_Full, msgspec.DecodeError, RecursionError, UnicodeDecodeError):
         for at, document in documents:
             check_json_depth(document)
-            admit(functools.partial(search.convert, converter, at=at), _parse(document))
+            convert = functools.partial(search.convert, converter, at=at)
+            decode_from(Source.NEW, convert, _parse(document))
     return search.found
 
 

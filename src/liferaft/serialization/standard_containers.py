@@ -25,12 +25,16 @@ Checklist for a new container:
 5. Search for `deque` and `OrderedDict` in `src`. The remaining places only display values.
 """
 
+import numbers
 from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Collection
+from decimal import Decimal
 from types import GenericAlias
 from typing import Any, Final, get_args, get_origin
 
-from liferaft.serialization.admission import check_counts
+from liferaft.serialization.context import current_source
 from liferaft.serialization.custom import CODECS
+from liferaft.serialization.errors import BeyondLimit
 
 DICT_KINDS: Final = (Counter, OrderedDict, defaultdict)
 _CLASSES: Final = (*DICT_KINDS, deque)
@@ -38,6 +42,9 @@ BY_NAME: Final[dict[str, Any]] = {cls.__name__: cls for cls in _CLASSES}
 
 NAME_KEY: Final = "liferaft_container"
 """The key of the container's name in the metadata of a public wire type."""
+
+PLAIN_NUMBERS: Final = frozenset({int, float, bool})
+BAD_COUNTS: Final = "Expected numbers as the counts of a `Counter`: use a `dict` for other values"
 
 _FACTORIES: Final = {cls.__name__: cls for cls in (int, float, str, list, dict, set, deque)}
 
@@ -105,10 +112,18 @@ def build(cls: type, items: Any, setting: Any) -> Any:
         raise ValueError(f"Expected the items of a `{cls.__name__}`, got `{type(items).__name__}`")
     if cls is defaultdict:
         return defaultdict(None if setting is None else _FACTORIES[setting], items)
-    if cls is Counter and isinstance(items, dict):
-        check_counts(items.values())
+    if cls is Counter and isinstance(items, dict) and current_source.get().is_new:
+        _check_counts(items.values())
     if cls is not deque:
         return cls(items)
     if setting is not None and len(items) > setting:
         raise ValueError("the `deque` has more items than its `maxlen`")
     return deque(items, setting)
+
+
+def _check_counts(counts: Collection[object]) -> None:
+    """Refuse a `Counter` that Python cannot print, or whose `==` doubles with each level."""
+    if not PLAIN_NUMBERS.issuperset(map(type, counts)):
+        for each in counts:
+            if (type(each) is Decimal and each.is_nan()) or not isinstance(each, numbers.Number):
+                raise BeyondLimit(BAD_COUNTS)

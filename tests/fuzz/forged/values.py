@@ -17,8 +17,8 @@ from liferaft.errors import ConfigurationError, InvalidArgument
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.digest import encoded_state
 from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec
-from liferaft.serialization.admission import admit
 from liferaft.serialization.arrays import contains_array_type
+from liferaft.serialization.context import Source
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode, UnknownFields
@@ -256,7 +256,7 @@ class ValueBatch:
             return ()
         assert self._json is not None
         with contextlib.suppress(msgspec.DecodeError, Mismatch, *ENCODING_ERRORS):
-            return (admit(self._json.decode, data),)
+            return (self._json.decode(data, Source.NEW),)
         return ()
 
     def steps(self, value: Any, data: bytes) -> Iterator[Step]:

@@ -24,8 +24,8 @@ from liferaft.actors.state.migrations import Migrations
 from liferaft.actors.store.known_classes import NO_NOTES
 from liferaft.actors.store.schema_history import advice_to_convert
 from liferaft.errors import ConfigurationError
+from liferaft.serialization.context import sharing_records
 from liferaft.serialization.messagepack import encode, make_decoder
-from liferaft.serialization.sharing import sharing_records
 from liferaft.serialization.stored.original_defaults import StoredField, fields_by_record
 
 

@@ -47,6 +47,7 @@ from liferaft.serialization import standard_containers
 from liferaft.serialization.advice import is_file, needs_model, unsupported_text
 from liferaft.serialization.arrays import ARRAY_NAME, is_array_type
 from liferaft.serialization.constraints import CONSTRAINTS, is_field_info
+from liferaft.serialization.context import shared
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.generics import class_name
 from liferaft.serialization.hiding import Hidden, has_secret, has_serializer, is_excluded, mask_of
@@ -55,7 +56,6 @@ from liferaft.serialization.notes import notes_of
 from liferaft.serialization.records.classes import is_record_or_enum, layout_of
 from liferaft.serialization.records.layout import STAND_IN, Field
 from liferaft.serialization.records.pydantic_models import COPIED_DEFAULTS, is_model
-from liferaft.serialization.sharing import shared
 from liferaft.serialization.values import ENCODING_ERRORS, PublicTypes
 
 NESTED_REFUSALS_MAX: Final = 20

@@ -25,7 +25,7 @@ from liferaft.serialization.converters.collections import (
     ItemsConverter,
     TupleConverter,
 )
-from liferaft.serialization.converters.pydantic_fields import DecimalConverter
+from liferaft.serialization.converters.decimals import DecimalConverter
 from liferaft.serialization.converters.records import Adapt, RecordConverter
 from liferaft.serialization.converters.scalars import ScalarConverter
 from liferaft.serialization.converters.times import TimeConverter
@@ -114,8 +114,9 @@ class PlainModelConverter(RecordConverter):
                 unpacked = child.unpack_rows(cells) or map(child.unpack, cells)
                 converted.append((field.name, iter(unpacked)))
         cls: Any = self.layout.cls
-        # If all fields are set, the validator is enough. `note_model` is needed only where pydantic
-        # may make a `Decimal` of a text: under `Any` or in a union with tags, which are not plain.
+        # If all fields are set, the validator is enough. `validated_models` is needed only where
+        # pydantic may make a `Decimal` of a text: under `Any` or in a union with tags. A plain
+        # model has neither.
         validate = cls.__pydantic_validator__.validate_python if self._validates else None
         lists = [
             name

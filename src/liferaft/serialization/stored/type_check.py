@@ -11,6 +11,7 @@ import msgspec
 
 from liferaft.serialization.advice import DEFAULTDICT_ADVICE, ITEMS_ADVICE
 from liferaft.serialization.constraints import CONSTRAINTS, has_constraint
+from liferaft.serialization.context import shared
 from liferaft.serialization.converters.arrays import ArrayConverter
 from liferaft.serialization.converters.base import Converter, reachable
 from liferaft.serialization.converters.collections import StandardContainerConverter
@@ -24,7 +25,6 @@ from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.records.classes import way_around
 from liferaft.serialization.records.pydantic_models import is_model
-from liferaft.serialization.sharing import shared
 from liferaft.serialization.stored.rules import StateRules
 
 _VIEWS_OF_BYTES: Final = (msgspec.Raw, msgspec.msgpack.Ext, memoryview)
