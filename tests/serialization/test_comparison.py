@@ -21,6 +21,7 @@ from liferaft.serialization.column_comparison import Column, Likeness, are_alike
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
+from liferaft.serialization.packing import Packing
 from liferaft.serialization.values import ValueCodec
 from tools.memory_network import MemoryNetwork
 
@@ -174,7 +175,7 @@ def test_a_documented_conversion_of_another_argument_is_no_change() -> None:
 )
 def test_a_converted_value_is_still_compared(sent: object, copy: object) -> None:
     with pytest.raises(Mismatch, match=WOULD_CHANGE):
-        comparison.check_round_trip(sent, None, lambda _: copy, Mode.CALL, ())
+        comparison.check_round_trip(sent, None, Packing(), lambda _: copy, Mode.CALL, ())
 
 
 def test_a_value_without_hooks_needs_no_round_trip(monkeypatch: pytest.MonkeyPatch) -> None:

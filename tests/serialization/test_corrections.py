@@ -18,7 +18,6 @@ from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.object_api import CommandContext, running_in
 from liferaft.replicated.stored_methods import timer_method
 from liferaft.replicated.timers import Timers
-from liferaft.serialization.corrections import Correction, without
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
@@ -130,7 +129,7 @@ def test_a_new_command_cancels_the_timer_of_an_old_one():
 
 def test_an_actor_cancels_its_old_timer():
     method = timer_method(Screen, "plot", needs_types=True).stored()
-    with without(*Correction):
+    with old_command(Timers({})):
         old = encode_arguments(method, ([1],), 1)
     new = encode_arguments(method, ([1],), 1)
 

@@ -19,7 +19,8 @@ from liferaft.errors import InvalidArgument
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire.codec import encode
 from liferaft.serialization.context import Source
-from liferaft.serialization.corrections import Correction, without
+from liferaft.serialization.corrections import ALL_CORRECTIONS, Correction
+from liferaft.serialization.packing import Packing
 from liferaft.serialization.records.classes import attributes_of, is_record
 from liferaft.serialization.stored.forms import Form, forms_differ
 from liferaft.serialization.values import ENCODING_ERRORS
@@ -107,7 +108,9 @@ def decode_arguments(method: MethodSignature, data: bytes, kind: MailKind) -> tu
     return codec.decode(ordered, source=Source.NEW if is_new else None)
 
 
-def _adapt_forms(method: MethodSignature, arguments: _Arguments) -> None:
+def _adapt_forms(
+    method: MethodSignature, arguments: _Arguments, without: tuple[Correction, ...] = ()
+) -> None:
     """Encode arguments again that were sent without their annotation; raises `InvalidArgument`."""
     for values in (arguments.given, arguments.defaults):
         for name, data in values.items():
@@ -116,8 +119,8 @@ def _adapt_forms(method: MethodSignature, arguments: _Arguments) -> None:
             if arguments.forms[name] is not Form.ANY:
                 raise _annotated_at_one_end(f"{method.name}({name})")
             try:
-                packed = method.arguments.converters[name].pack(UNTYPED_VALUE.decode(data))
-                values[name] = Raw(encode(packed))
+                pack = method.arguments.converters[name].pack
+                values[name] = Raw(encode(pack(UNTYPED_VALUE.decode(data), Packing(without))))
             except ENCODING_ERRORS as error:
                 raise InvalidArgument(f"{method.name}({name}): {error}") from error
 
@@ -138,12 +141,11 @@ def timer_identity(method: MethodSignature, data: bytes) -> bytes:
     codec = method.arguments
     arguments = _decode_arguments(data)
     # A timer from 0.1.0 may have 1.0 where a new one keeps 1. It must still be cancelled by 1.
-    with without(*Correction):
-        _adapt_forms(method, arguments)
-        given = codec.in_order(encode(arguments.given), may_drop=True)
-        values = codec.decode(codec.encode(codec.decode(given)))
-        _sort_dicts(values)
-        return bytes(codec.encode(values))
+    _adapt_forms(method, arguments, ALL_CORRECTIONS)
+    given = codec.in_order(encode(arguments.given), ALL_CORRECTIONS, may_drop=True)
+    values = codec.decode(codec.encode(codec.decode(given), ALL_CORRECTIONS))
+    _sort_dicts(values)
+    return bytes(codec.encode(values, ALL_CORRECTIONS))
 
 
 def _sort_dicts(value: Any) -> None:

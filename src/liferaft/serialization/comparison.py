@@ -12,7 +12,6 @@ import numbers
 import sys
 from collections import abc
 from collections.abc import Callable, Iterable
-from contextvars import ContextVar
 from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
@@ -28,13 +27,14 @@ from liferaft.serialization.column_comparison import (
     are_alike,
     has_columns,
 )
-from liferaft.serialization.corrections import Correction, applies
+from liferaft.serialization.corrections import Correction
 from liferaft.serialization.custom import codec_of
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.nesting import is_deeper_than
-from liferaft.serialization.records.classes import attributes_of, field_names, last_caching_model
+from liferaft.serialization.packing import Packing
+from liferaft.serialization.records.classes import attributes_of, field_names
 from liferaft.serialization.records.pydantic_models import is_model
 from liferaft.serialization.standard_types import BASIC, TEXTUAL
 
@@ -59,35 +59,19 @@ _NOT_VALIDATED: Final = (
 )
 
 
-_request: Final = ContextVar[object]("liferaft_round_trip", default=None)
-
-last_request: Final = _request.get
-"""Returns another object after each request for a round trip in this thread or task."""
-
-
-def requesting_round_trip(pack: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Return a `pack` for a class under `Any` that asks for a round trip of the whole value.
-
-    Only the value shows that it has such a part. Checking each part alone would repeat the work at
-    each level, and would miss what the hook of an outer record does.
-    """
-
-    def pack_and_request(value: Any) -> Any:
-        _request.set(object())
-        return pack(value)
-
-    return pack_and_request
-
-
 def check_round_trip(
-    value: Any, packed: Any, decode: Callable[[bytes], Any], mode: Mode, classes: Iterable[type]
+    value: Any,
+    packed: Any,
+    packing: Packing,
+    decode: Callable[[bytes], Any],
+    mode: Mode,
+    classes: Iterable[type],
 ) -> None:
     """Raise `Mismatch` unless the packed value decodes unchanged, despite validators or hooks.
 
     `classes` are those of the value's annotation. They choose the advice in an error.
     """
     data = encode(packed)
-    earlier = last_caching_model()
     try:
         received = decode(data)
     except MemoryError:
@@ -98,10 +82,8 @@ def check_round_trip(
         raise
     except Exception as error:  # a user's class may raise anything
         raise Mismatch(str(error)) from error
-    may_double = last_caching_model() is not earlier and is_deeper_than(
-        memoryview(data), _EQ_LEVELS_MAX
-    )
-    comparison = _Comparison(mode, is_eq_quick=not may_double)
+    may_double = packing.has_caching_model and is_deeper_than(memoryview(data), _EQ_LEVELS_MAX)
+    comparison = _Comparison(mode, packing, is_eq_quick=not may_double)
     try:
         if not are_alike([value], [received], comparison.judge):
             comparison.compare(value, received, "")
@@ -120,6 +102,7 @@ class _Comparison(msgspec.Struct):
     """
 
     mode: Mode
+    packing: Packing
     is_eq_quick: bool
     is_unequal: bool = False
     """Whether the `==` of a model has confirmed a difference."""
@@ -149,7 +132,9 @@ class _Comparison(msgspec.Struct):
             return  # A value with a custom codec may not support `==`.
         if arrays.is_array(sent):
             # A state keeps its stored fields, whatever a hook does.
-            is_checked = self.mode is not Mode.STATE and applies(Correction.EQUAL_ARRAYS)
+            is_checked = self.mode is not Mode.STATE and self.packing.applies(
+                Correction.EQUAL_ARRAYS
+            )
             if is_checked and not _are_equal_arrays(sent, received):
                 raise Mismatch(_WOULD_CHANGE, path)
             return

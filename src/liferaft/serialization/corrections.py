@@ -3,13 +3,10 @@
 A command encodes its result and the arguments of its timers on each node, and again in each replay.
 So a correction applies there only from an entry of the log on; see `liferaft.levels`. Bytes that
 identify a timer, or that replicas compare, must stay the same in all releases. The code that makes
-them uses `without`.
+them sets `Packing.without`.
 """
 
 import enum
-from collections.abc import Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
 from typing import Final
 
 from liferaft.levels import EVERYDAY_LEVEL, EXACT_VALUES_LEVEL, is_in_force
@@ -28,6 +25,8 @@ class Correction(enum.Enum):
     """The refusal of a subclass names `sealed`. A command may catch it, and store its text."""
 
 
+ALL_CORRECTIONS: Final = tuple(Correction)
+
 _LEVELS: Final = {
     Correction.EXACT_MEMBER: EXACT_VALUES_LEVEL,
     Correction.EQUAL_ARRAYS: EXACT_VALUES_LEVEL,
@@ -35,19 +34,7 @@ _LEVELS: Final = {
     Correction.SEALING_ADVICE: EVERYDAY_LEVEL,
 }
 
-_suspended: Final = ContextVar[tuple[Correction, ...]]("liferaft_suspended", default=())
-
 
 def applies(correction: Correction) -> bool:
-    """Return whether a correction applies to the value that is being encoded."""
-    return correction not in _suspended.get() and is_in_force(_LEVELS[correction])
-
-
-@contextmanager
-def without(*corrections: Correction) -> Iterator[None]:
-    """Encode values without these corrections inside a `with` block."""
-    token = _suspended.set(_suspended.get() + corrections)
-    try:
-        yield
-    finally:
-        _suspended.reset(token)
+    """Return whether a correction is in force: always, except in a command below its level."""
+    return is_in_force(_LEVELS[correction])

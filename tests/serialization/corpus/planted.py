@@ -32,7 +32,7 @@ CHANGES = {
     ),
     "a correction without its level": Change(
         "UnionConverter._pack_among_rivals",
-        "applies(Correction.EXACT_MEMBER)",
+        "packing.applies(Correction.EXACT_MEMBER)",
         "True",
         "Measured | Whole",
         "{'amount': 1}",

@@ -19,6 +19,7 @@ from liferaft.serialization.import_strings import guarded, imports_names
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.non_finite import encode_json
+from liferaft.serialization.packing import Packing
 from liferaft.serialization.records.classes import attributes_of, is_record
 
 Validate = Callable[[Any], Any]
@@ -43,8 +44,8 @@ class CheckedConverter(Converter):
         self._validate = validate
         self._allowed = allowed
 
-    def pack(self, value: Any) -> Any:
-        return self.children[0].pack(value)
+    def pack(self, value: Any, packing: Packing | None = None) -> Any:
+        return self.children[0].pack(value, packing)
 
     def unpack(self, value: Any) -> Any:
         # This is one function, because a further call takes longer than most checks of pydantic.

@@ -7,6 +7,7 @@ from typing import Any
 from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.hiding import MASK
 from liferaft.serialization.modes import Mode
+from liferaft.serialization.packing import Packing
 
 
 class SecretConverter(Converter):
@@ -19,7 +20,7 @@ class SecretConverter(Converter):
         super().__init__(hint, mode)
         self.name = hint.__name__
 
-    def pack(self, value: Any) -> Any:
+    def pack(self, value: Any, packing: Packing | None = None) -> Any:  # noqa: ARG002 - no children
         if not isinstance(value, typing.get_origin(self.hint) or self.hint):
             raise self._mismatch(value)
         return _asterisks(value.get_secret_value())
@@ -39,7 +40,7 @@ class HiddenConverter(Converter):
         super().__init__(hint, mode)
         self._levels = levels
 
-    def pack(self, value: Any) -> Any:
+    def pack(self, value: Any, packing: Packing | None = None) -> Any:  # noqa: ARG002 - no children
         return _masked(value, self._levels)
 
     def _wire_type(self) -> Any:

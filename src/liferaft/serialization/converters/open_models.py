@@ -8,6 +8,7 @@ import msgspec
 from liferaft.serialization.converters.records import Adapt, RecordConverter
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.modes import Mode, UnknownFields
+from liferaft.serialization.packing import Packing
 from liferaft.serialization.records.layout import Layout
 from liferaft.serialization.records.pydantic_models import EXTRA_FIELDS
 
@@ -29,8 +30,8 @@ class OpenModelConverter(RecordConverter):
         aliases = {name: field.validation_alias for name, field in declared.items()}
         self._names_by_alias = {each: name for name, each in aliases.items() if type(each) is str}
 
-    def pack(self, value: Any) -> Any:
-        struct = super().pack(value)
+    def pack(self, value: Any, packing: Packing | None = None) -> Any:
+        struct = super().pack(value, packing)
         items = {
             name: item
             for name, slot, _ in self._unpacks

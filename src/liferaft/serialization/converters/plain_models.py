@@ -31,6 +31,7 @@ from liferaft.serialization.converters.scalars import ScalarConverter
 from liferaft.serialization.converters.times import TimeConverter
 from liferaft.serialization.converters.unions import UnionConverter
 from liferaft.serialization.modes import Mode, UnknownFields
+from liferaft.serialization.packing import Packing
 from liferaft.serialization.records.layout import Layout
 from liferaft.serialization.records.pydantic_models import UNSET_FIELDS, fields_schema
 
@@ -91,11 +92,11 @@ class PlainModelConverter(RecordConverter):
         self._validates = mode.validates
         self._declared = [field.name for field in layout.fields[:-1]]
 
-    def pack_rows(self, rows: list[Any]) -> list[Any] | None:
+    def pack_rows(self, rows: list[Any], packing: Packing | None) -> list[Any] | None:
         cells = self._columns(rows, self._declared) if _has_plain_kinds(self) else None
         if not cells:
             return None
-        packed = list(map(_pack_column, self.children, cells))
+        packed = list(map(_pack_column, self.children, cells, repeat(packing)))
         if not all(map(set(self._declared).issubset, map(_fields_set_of, rows))):
             packed.append(map(self.layout.read, rows, repeat(UNSET_FIELDS), repeat(UNSET)))
         return list(map(self._sent_struct, *packed))
@@ -198,10 +199,10 @@ def _has_plain_kinds(converter: Converter) -> bool:
     return converter.reach.kinds <= _PLAIN_KINDS and not converter.reach.has_cycle
 
 
-def _pack_column(converter: Converter, cells: list[Any]) -> Iterable[Any]:
+def _pack_column(converter: Converter, cells: list[Any], packing: Packing | None) -> Iterable[Any]:
     if converter.are_passthrough(cells):
         return cells
-    return converter.pack_rows(cells) or map(converter.pack, cells)
+    return converter.pack_rows(cells, packing) or map(converter.pack, cells, repeat(packing))
 
 
 def may_skip_round_trip(root: Converter) -> bool:

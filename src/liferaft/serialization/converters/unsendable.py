@@ -13,6 +13,7 @@ from liferaft.serialization.converters.unions import TaggedStructs, UnionConvert
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.generics import with_none
 from liferaft.serialization.modes import Mode
+from liferaft.serialization.packing import Packing
 from liferaft.serialization.records.layout import Field, Layout
 
 _EMPTY_FACTORIES: Final = (list, dict, set, frozenset, tuple)
@@ -61,14 +62,14 @@ class UnsendableConverter(UnionConverter):
         """Return whether the class of a value is among those that can be sent."""
         return type(value) in self._sendable_classes
 
-    def _pack_or_refuse(self, value: Any) -> Any:
+    def _pack_or_refuse(self, value: Any, packing: Packing | None = None) -> Any:
         if self.has_member_for(value):
-            return self._pack_member(value)
+            return self._pack_member(value, packing)
         # A member that only pydantic knows would accept the value, and change it.
         if not self._sendable_classes or self.error.unknown_class in type(value).__mro__:
             raise Mismatch(self._reason)
         try:
-            return self._pack_member(value)
+            return self._pack_member(value, packing)
         except Mismatch as error:
             raise error if error.path else Mismatch(self._reason) from None
 

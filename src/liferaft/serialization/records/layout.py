@@ -41,6 +41,9 @@ class Layout(NamedTuple):
     """The fields of the class that `fields` leaves out on purpose."""
     needs_admission: bool = False
     """Whether `create` refuses some new values that it accepts from the log."""
+    can_cache: bool = False
+    """Whether it is a model with a private attribute or a `cached_property`. These may refer to the
+    model's fields, and its `==` compares them too."""
 
     def without(self, names: frozenset[str]) -> "Layout":
         """Return a layout that does not encode these fields."""
