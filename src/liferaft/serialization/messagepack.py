@@ -1,9 +1,7 @@
 """The MessagePack encoder and decoders, and the extensions for types that MessagePack lacks."""
 
 import enum
-import threading
-import uuid
-from collections import deque
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -32,18 +30,6 @@ StandardName: Final[Any] = enum.Enum(  # type: ignore[misc] # the members are co
 
 _STANDARD_NAMES: Final = {each.value.data: each for each in StandardName}
 
-PLACEHOLDER: Final = Ext(TYPE_EXTENSION, uuid.uuid4().bytes)
-"""Where the wire type is `Any`, a copying decoder replaces this by the next of `set_aside.parts`.
-It never leaves the process, and is random so that no peer can send it."""
-
-
-class _SetAside(threading.local):
-    def __init__(self) -> None:
-        self.parts: deque[Any] = deque()
-
-
-set_aside: Final = _SetAside()
-
 
 def make_extension(code: int, data: bytes | memoryview) -> Any:
     """Return an `Ext`, or the member of `StandardName` that stands for it."""
@@ -51,18 +37,13 @@ def make_extension(code: int, data: bytes | memoryview) -> Any:
     return member or Ext(code, data)
 
 
-def make_decoder(wire_type: Any) -> msgspec.msgpack.Decoder[Any]:
+def make_decoder(
+    wire_type: Any, ext_hook: Callable[[int, memoryview], Any] = make_extension
+) -> msgspec.msgpack.Decoder[Any]:
     """Return a decoder for a wire type."""
-    return msgspec.msgpack.Decoder(wire_type, dec_hook=arrays.decode_array, ext_hook=make_extension)
+    return msgspec.msgpack.Decoder(wire_type, dec_hook=arrays.decode_array, ext_hook=ext_hook)
 
 
-def make_copying_decoder(wire_type: Any) -> msgspec.msgpack.Decoder[Any]:
-    """Return a decoder whose extensions are no views, which would keep all the data in memory."""
-    return msgspec.msgpack.Decoder(
-        wire_type, dec_hook=arrays.decode_array, ext_hook=_copy_extension
-    )
-
-
-def _copy_extension(code: int, data: memoryview) -> Any:
-    copy = bytes(data)
-    return set_aside.parts.popleft() if copy == PLACEHOLDER.data else make_extension(code, copy)
+def copy_extension(code: int, data: memoryview) -> Any:
+    """Do the same as `make_extension`, but without a view, which would keep all data in memory."""
+    return make_extension(code, bytes(data))
