@@ -120,7 +120,7 @@ def tree(cls):
 def packed(monkeypatch):
     """The values that the converters of records get."""
     values, pack = [], RecordConverter.pack
-    monkeypatch.setattr(RecordConverter, "pack", lambda c, v: values.append(v) or pack(c, v))
+    monkeypatch.setattr(RecordConverter, "pack", lambda c, v, p: values.append(v) or pack(c, v, p))
     return values
 
 

@@ -31,7 +31,7 @@ CHANGES = {
         "Sent(Ext(3, b'2020-10-25T02:30:00+01:00[Europe/Berlin]'))",
     ),
     "a correction without its level": Change(
-        "UnionConverter._pack_among_rivals",
+        "RivalsConverter._prefers_ints",
         "packing.applies(Correction.EXACT_MEMBER)",
         "True",
         "Measured | Whole",

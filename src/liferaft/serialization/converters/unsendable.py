@@ -8,8 +8,9 @@ from typing import Any, Final
 
 from liferaft.serialization.advice import unsupported_text
 from liferaft.serialization.converters.base import Converter
+from liferaft.serialization.converters.rivals import union_converter
 from liferaft.serialization.converters.scalars import ScalarConverter
-from liferaft.serialization.converters.unions import TaggedStructs, UnionConverter
+from liferaft.serialization.converters.unions import Tags, UnionConverter
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.generics import with_none
 from liferaft.serialization.modes import Mode
@@ -34,18 +35,16 @@ class UnsendableConverter(UnionConverter):
     is_native = False
 
     def __init__(
-        self, mode: Mode, members: Sequence[Converter], tags: TaggedStructs, error: UnsupportedType
+        self, mode: Mode, members: Sequence[Converter], tags: Tags, error: UnsupportedType
     ) -> None:
         self._sendable_classes = {typing.get_origin(each.hint) or each.hint for each in members}
         members = members or [ScalarConverter(NoneType, mode)]
         hint: Any = typing.Union[tuple(each.hint for each in members)]  # noqa: UP007 - of any length
         super().__init__(hint, mode, members, tags)
+        self._sendable = union_converter(hint, mode, members, tags)
         self.error = error
         self._mode = mode
         self._has_advice = error.reason == unsupported_text(error.unknown_class, mode)
-        # A union chooses its `pack` in its constructor, so a method could not override it.
-        self._pack_member = self.pack
-        self.pack = self._pack_or_refuse  # type: ignore[method-assign]
         if not self._sendable_classes:
             self.passthrough_types = frozenset()
             self.needs_unpack = True
@@ -62,14 +61,14 @@ class UnsendableConverter(UnionConverter):
         """Return whether the class of a value is among those that can be sent."""
         return type(value) in self._sendable_classes
 
-    def _pack_or_refuse(self, value: Any, packing: Packing | None = None) -> Any:
+    def pack(self, value: Any, packing: Packing | None = None) -> Any:
         if self.has_member_for(value):
-            return self._pack_member(value, packing)
+            return self._sendable.pack(value, packing)
         # A member that only pydantic knows would accept the value, and change it.
         if not self._sendable_classes or self.error.unknown_class in type(value).__mro__:
             raise Mismatch(self._reason)
         try:
-            return self._pack_member(value, packing)
+            return self._sendable.pack(value, packing)
         except Mismatch as error:
             raise error if error.path else Mismatch(self._reason) from None
 
