@@ -37,7 +37,10 @@ names the subclass of a declared exception."""
 NEXT_JOB_LEVEL: Final = 7
 """From these rules on, a worker may complete a job and take the next with one command."""
 
-LEVEL: Final = NEXT_JOB_LEVEL
+PLACE_LEVEL: Final = 8
+"""From these rules on, the reply that refuses a command's argument has its place as data."""
+
+LEVEL: Final = PLACE_LEVEL
 """The level of this program. Raise it if older programs would misunderstand a new feature."""
 
 conditions: Final[list[Callable[[int], bool]]] = []

@@ -18,11 +18,17 @@ from pydantic import Field, PositiveInt, Secret, SecretStr
 import liferaft
 from liferaft.actors.classes import ActorClass
 from liferaft.http import Gateway
+from liferaft.levels import PLACE_LEVEL
+from liferaft.replicated.log_time import LogTime
+from liferaft.replicated.object_api import CommandContext, running_in
+from liferaft.replicated.timers import Timers
 from liferaft.rpc.schema.compatibility import encoded_description
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.schema.redaction import describe_for
 from liferaft.rpc.server.directory import read_description
-from liferaft.serialization.invalid_fields import FIELDS_MAX, invalid_fields, invalid_fields_in
+from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_raised, place_of
+from liferaft.rpc.wire.frames import Failure
+from liferaft.serialization.invalid_fields import FIELDS_MAX, invalid_fields, refused_fields
 from liferaft.serialization.values import JsonCodec
 from tests.actors.harness import simulated
 from tests.http.test_gateway import client_of
@@ -242,8 +248,49 @@ async def test_without_the_class_the_refusal_of_the_server_is_listed():
     assert ["person.age", "person.name", "person.scores.0", "times"] == types
 
 
-def test_a_long_text_of_a_server_takes_linear_time():
-    assert [] == invalid_fields_in("\n" + "  a [type=" * 100_000 + "\n" + "a\n" * 100_000)
+class Streets:
+    def __init__(self) -> None:
+        self.count: int = 0
+
+    def add(self, name: str, homes: list[Address]) -> None:
+        self.count += len(homes)
+
+
+@pytest.mark.parametrize(
+    ("level", "expected"), [(PLACE_LEVEL, [["homes", 1, "code"]]), (PLACE_LEVEL - 1, [])]
+)
+def test_the_reply_to_a_command_has_the_place_only_from_its_level_on(level, expected):
+    context = CommandContext(LogTime(), Timers({}))
+    context.rules = level
+    codec = Interface.of(Streets).methods["add"].arguments
+    with running_in(context), pytest.raises(liferaft.InvalidArgument) as caught:
+        codec.decode(encode(["High Street", [{"code": "1"}, {"code": "x"}]]))
+
+    failure = decode_frame(encode_raised(1, caught.value))
+
+    assert expected == [list(e.loc) for e in refused_fields(place_of(decode_failure(failure)))]
+    assert bool(expected) == (bytes(failure.fields) != encode(None))
+
+
+@pytest.mark.parametrize("fields", [b"\x01", b"\x91\xa1a", b"\x93\xa1\xff\xa0\xa0"])
+def test_an_invalid_place_of_a_server_is_ignored(fields):
+    error = decode_failure(Failure(1, "liferaft", "InvalidArgument", "no", "", msgspec.Raw(fields)))
+
+    assert ("no", None) == (str(error), place_of(error))
+
+
+async def test_the_text_of_a_refusal_is_not_read():
+    class Shop:
+        def buy(self, item: str) -> None:
+            raise liferaft.InvalidArgument(item)
+
+    gateway = Gateway()
+    gateway.host(Shop(), Shop)
+    with contextlib.closing(gateway):
+        async with client_of(gateway) as web:
+            answer = await web.post("/Shop/buy", json={"item": "buy(price): no - at `a`"})
+
+    assert (422, None) == (answer.status_code, answer.json().get("errors"))
 
 
 class Club:
@@ -265,10 +312,13 @@ async def test_a_call_and_a_message_for_an_actor_are_listed(cluster):
         message = await web.post("/Club/chess/join", json=body, headers={"Prefer": "respond-async"})
         gateway.host_actors(await liferaft.Actors.anamed("Club"), name="Copy")
         copy = await web.post("/Copy/chess/join", json=body)
+        # Only the worker knows this validator.
+        whole = await web.post("/Copy/chess/join", json={"person": {"name": "adult"}})
 
     expected = [["person", "name"], ["person", "age"]]
     for answer in (call, message, copy):
         assert expected == [each["loc"] for each in answer.json()["errors"]]
+    assert [["person"]] == [each["loc"] for each in whole.json()["errors"]]
 
 
 @pytest.mark.slow

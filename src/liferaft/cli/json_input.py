@@ -13,6 +13,7 @@ import msgspec
 from liferaft.cli.output import shortened
 from liferaft.errors import InvalidArgument
 from liferaft.serialization.errors import Mismatch, UnsupportedType
+from liferaft.serialization.library_errors import json_error
 from liferaft.serialization.modes import UnknownFields
 from liferaft.serialization.values import JsonCodec
 
@@ -43,7 +44,7 @@ def as_json(data: bytes, where: str, *, is_string: bool = False) -> bytes:
     except msgspec.DecodeError as error:
         if is_string or not _LOOKS_LIKE_JSON.match(text):
             return msgspec.json.encode(text)
-        cause = str(error).replace("was truncated", f"ends too early (byte {len(data)})")
+        cause = json_error(str(error), data)
         raise InvalidArgument(
             f"{where}: {shortened(text)!r} is not JSON: {cause}. Nothing was sent. Correct it, or"
             " put it in JSON's double quotes if you mean a string"

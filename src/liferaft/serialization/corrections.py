@@ -9,7 +9,7 @@ them sets `Packing.without`.
 import enum
 from typing import Final
 
-from liferaft.levels import EVERYDAY_LEVEL, EXACT_VALUES_LEVEL, is_in_force
+from liferaft.levels import EVERYDAY_LEVEL, EXACT_VALUES_LEVEL, PLACE_LEVEL, is_in_force
 
 
 class Correction(enum.Enum):
@@ -23,6 +23,8 @@ class Correction(enum.Enum):
     """A declared exception names the subclass that was raised."""
     SEALING_ADVICE = enum.auto()
     """The refusal of a subclass names `sealed`. A command may catch it, and store its text."""
+    PLACE_OF_REFUSAL = enum.auto()
+    """The refusal of an argument has its `Place` as data, and not only in its text."""
 
 
 ALL_CORRECTIONS: Final = tuple(Correction)
@@ -32,6 +34,7 @@ _LEVELS: Final = {
     Correction.EQUAL_ARRAYS: EXACT_VALUES_LEVEL,
     Correction.EXCEPTION_SUBCLASS: EVERYDAY_LEVEL,
     Correction.SEALING_ADVICE: EVERYDAY_LEVEL,
+    Correction.PLACE_OF_REFUSAL: PLACE_LEVEL,
 }
 
 

@@ -7,7 +7,6 @@ converts it from the leaves upwards. So it visits each value once, and runs each
 import contextlib
 import functools
 import itertools
-import re
 import sys
 import typing
 from collections.abc import Iterable, Iterator
@@ -27,8 +26,14 @@ from liferaft.serialization.converters.collections import (
 from liferaft.serialization.converters.open_models import OpenModelConverter
 from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.converters.unions import TaggedConverter, UnionConverter
-from liferaft.serialization.errors import Mismatch, call_user_code
+from liferaft.serialization.errors import Mismatch, Place, call_user_code
 from liferaft.serialization.hiding import MASK, is_secret
+from liferaft.serialization.library_errors import (
+    pydantic_entries,
+    split_path,
+    steps_of,
+    without_quoted_input,
+)
 from liferaft.serialization.nesting import check_json_depth
 from liferaft.serialization.notes import COPIED_NOTES, Notes
 from liferaft.serialization.records.pydantic_models import EXTRA_FIELDS, is_model
@@ -42,14 +47,6 @@ TEXT_MAX: Final = 300
 
 # A number keeps its text, because a `Decimal` may have more digits than a `float`.
 _parse: Final = msgspec.json.Decoder(float_hook=lambda text: msgspec.Raw(text.encode())).decode
-_STEP: Final = re.compile(r"[^.\[\]]+")
-_PARAMETER: Final = re.compile(r"[\w.]+\((\w+)\): ")
-_PYDANTIC_ENTRY: Final = re.compile(r"^(?:(\S.*)\n)?  (\S.*?) \[type=(\w+)[],]", re.MULTILINE)
-_QUOTED_INPUT: Final = re.compile(r", input_value=(.{0,100}|(?s:.{0,100}?))(?=, input_type=\w+\])")
-"""The part of pydantic's errors that quotes the input, with any secrets and excluded fields.
-
-Within a line the match is greedy, because the input may itself look like the end of the quote.
-pydantic shortens the quote to 52 characters. Without a bound, a text could take quadratic time."""
 
 
 class InvalidField(msgspec.Struct, frozen=True):
@@ -77,15 +74,14 @@ def invalid_fields(
     return search.found
 
 
-def invalid_fields_in(text: str) -> list[InvalidField]:
-    """Return the mistakes that a server names. It sends only a text, such as that of pydantic."""
-    reason, at = _split(text)
-    if parameter := _PARAMETER.match(reason):
-        reason = reason[parameter.end() :]
-        at = (parameter[1], *at)
-    lines = itertools.islice(_PYDANTIC_ENTRY.finditer(reason.partition("\n")[2]), FIELDS_MAX)
-    found = [InvalidField(at + _steps(f".{each[1] or ''}"), each[2], each[3]) for each in lines]
-    return [_shortened(each) for each in found or ([InvalidField(at, reason)] if at else [])]
+def refused_fields(place: Place | None) -> list[InvalidField]:
+    """Return the mistakes that a server or a stub has found at one place of the arguments."""
+    if place is None:
+        return []
+    at = (place.parameter, *steps_of(place.path))
+    entries = itertools.islice(pydantic_entries(place.reason), FIELDS_MAX)
+    found = [InvalidField(at + steps_of(path), text, kind) for path, text, kind in entries]
+    return list(map(_shortened, found or [InvalidField(at, place.reason)]))
 
 
 class _Full(Exception):
@@ -126,8 +122,7 @@ class _Search:
         except (msgspec.ValidationError, Mismatch) as error:
             # The message for an enum or a class with a codec may quote the value.
             is_quiet = not _has_form(converter, data) and _has_secret(converter)
-            text = "Invalid value" if is_quiet else str(error)
-            self._add(_fields_of(error, at, text))
+            self._add(_fields_of(error, at, is_quiet=is_quiet))
             self._gaps.append(at)
             return None
 
@@ -189,7 +184,7 @@ class _Search:
                     return record
             except Mismatch as error:
                 is_root = getattr(layout.cls, "__pydantic_root_model__", False)
-                found = _fields_of(error, (*at, "root") if is_root else at, str(error))
+                found = _fields_of(error, (*at, "root") if is_root else at)
                 # A gap causes further errors, at its place and in the values around it.
                 self._add(f for f in found if not any(_overlap(f.loc, gap) for gap in gaps))
         self._gaps.append(at)
@@ -244,9 +239,14 @@ def _overlap(one: Location, other: Location) -> bool:
     return all(str(a) == str(b) for a, b in zip(one, other, strict=False))
 
 
-def _fields_of(error: Exception, at: Location, text: str) -> Iterator[InvalidField]:
-    """Yield the entries of pydantic's error if that is the cause, and otherwise one with `text`."""
-    reason, inner = _split(text)
+def _fields_of(error: Exception, at: Location, *, is_quiet: bool = False) -> Iterator[InvalidField]:
+    """Yield the entries of pydantic's error if that is the cause, and otherwise one entry."""
+    reason, path = (
+        (error.reason, error.path) if isinstance(error, Mismatch) else split_path(str(error))
+    )
+    if is_quiet:
+        reason, path = "Invalid value", ""
+    inner = steps_of(path)
     cause = error.__cause__
     if not isinstance(cause, getattr(sys.modules.get("pydantic_core"), "ValidationError", ())):
         yield InvalidField(at + inner, reason)
@@ -255,22 +255,6 @@ def _fields_of(error: Exception, at: Location, text: str) -> Iterator[InvalidFie
         yield InvalidField(at + inner + each["loc"], each["msg"], each["type"])
 
 
-def _split(text: str) -> tuple[str, Location]:
-    """Return the reason and the place in a message of the form "Expected ... - at `$.a[0]`"."""
-    reason, mark, path = text.rpartition(" - at `")
-    return (reason, _steps(path.partition("`")[0].removeprefix("$"))) if mark else (text, ())
-
-
-def _steps(path: str) -> Location:
-    steps = [each.strip("'") for each in _STEP.findall(path)]
-    return tuple(int(each) if re.fullmatch("[0-9]{1,9}", each) else each for each in steps)
-
-
 def _shortened(field: InvalidField) -> InvalidField:
     loc = tuple(each[:TEXT_MAX] if isinstance(each, str) else each for each in field.loc)
     return InvalidField(loc, without_quoted_input(field.msg)[:TEXT_MAX], field.type)
-
-
-def without_quoted_input(text: str) -> str:
-    """Remove the input from pydantic's errors in the text of a server or of an exception."""
-    return _QUOTED_INPUT.sub("", text)

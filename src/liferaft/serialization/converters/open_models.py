@@ -7,6 +7,7 @@ import msgspec
 
 from liferaft.serialization.converters.records import Adapt, RecordConverter
 from liferaft.serialization.errors import Mismatch
+from liferaft.serialization.library_errors import split_path
 from liferaft.serialization.modes import Mode, UnknownFields
 from liferaft.serialization.packing import Packing
 from liferaft.serialization.records.layout import Layout
@@ -46,8 +47,8 @@ class OpenModelConverter(RecordConverter):
             try:
                 items[name] = decoder.decode(raw)
             except msgspec.ValidationError as error:
-                reason, _, path = str(error).partition(" - at `$")
-                raise Mismatch(reason, f".{name}{path.removesuffix('`')}") from error
+                reason, path = split_path(str(error))
+                raise Mismatch(reason, f".{name}{path}") from error
         items = self.nested(items)
         for field in self.layout.fields:
             if field.is_required and field.name not in items:
