@@ -22,9 +22,9 @@ from liferaft.recipes.helpers.values import Values
 from liferaft.recipes.job_json import JSON_MARK
 from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.interface import Interface, describe
-from liferaft.serialization.values import JsonCodec
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import simulated
+from tests.support.json_codec import json_codec
 
 
 class Address(pydantic.BaseModel):
@@ -203,7 +203,7 @@ async def test_a_field_that_is_not_set_has_the_default_of_the_description() -> N
 def test_the_arguments_of_a_copy_are_encoded_like_those_of_its_model() -> None:
     described = liferaft.interface_class(describe("Users", Interface.of(Users)))
     own, copied = (Interface.of(each).methods["update"].arguments for each in (Users, described))
-    change = JsonCodec(copied.hint).decode('[{"name": "Anna", "address": {}}]')
+    change = json_codec(copied.hint).decode('[{"name": "Anna", "address": {}}]')
 
     encoded = own.encode((Change(name="Anna", address=Address()),))
 

@@ -10,8 +10,8 @@ from liferaft.recipes.helpers.values import Values
 from liferaft.recipes.job_json import JSON_MARK
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.values import JsonCodec
 from tests.http.test_described_records import gateway_for, post, with_class_or_description
+from tests.support.json_codec import json_codec
 
 
 class Event(pydantic.BaseModel, extra="allow"):
@@ -72,23 +72,23 @@ async def test_a_refusal_lists_only_the_invalid_fields() -> None:
 )
 def test_an_error_has_the_whole_path(text: str, message: str) -> None:
     with pytest.raises(Mismatch, match=message):
-        JsonCodec(Event).decode(text)
+        json_codec(Event).decode(text)
 
 
 def test_an_alias_does_not_become_an_extra_field() -> None:
     with pytest.raises(Mismatch, match="name `sender`, got its alias"):
-        JsonCodec(Letter).decode('{"from": "Ann"}')
+        json_codec(Letter).decode('{"from": "Ann"}')
 
 
 def test_an_extra_field_does_not_stand_in_for_a_declared_one() -> None:
     letter = Letter.model_validate({"from": "Ann", "sender": "Eve", "token": "secret"})
 
-    assert b'{"sender":"Ann","weight":0}' == JsonCodec(Letter, mode=Mode.RESPONSE).encode(letter)
+    assert b'{"sender":"Ann","weight":0}' == json_codec(Letter, mode=Mode.RESPONSE).encode(letter)
 
 
 def test_the_key_of_the_former_gateway_is_refused() -> None:
     with pytest.raises(Mismatch, match="extra fields beside the others"):
-        JsonCodec(Letter).decode('{"model_extra": {"color": "red"}}')
+        json_codec(Letter).decode('{"model_extra": {"color": "red"}}')
 
 
 def test_a_stored_job_keeps_its_form() -> None:

@@ -28,10 +28,14 @@ from liferaft.rpc.schema.redaction import describe_for
 from liferaft.rpc.server.directory import read_description
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_raised, place_of
 from liferaft.rpc.wire.frames import Failure
-from liferaft.serialization.invalid_fields import FIELDS_MAX, invalid_fields, refused_fields
-from liferaft.serialization.values import JsonCodec
+from liferaft.serialization.readable.invalid_fields import (
+    FIELDS_MAX,
+    invalid_fields,
+    refused_fields,
+)
 from tests.actors.harness import simulated
 from tests.http.test_gateway import client_of
+from tests.support.json_codec import json_codec
 from tools.memory_network import MemoryNetwork
 
 validated = []
@@ -372,6 +376,6 @@ def test_an_invalid_extra_field_is_reported_at_its_own_place():
         __pydantic_extra__: dict[str, int]
 
     documents = [(("a",), b'{"tea": "much"}'), (("b",), b'{"tea": 1e999}')]
-    fields = invalid_fields(JsonCodec(Stock).converter, documents)
+    fields = invalid_fields(json_codec(Stock).converter, documents)
 
     assert [("a", "tea"), ("b", "tea")] == [each.loc for each in fields]

@@ -22,12 +22,12 @@ from liferaft.http.problems import problem, problem_of
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.server.directory import read_description
 from liferaft.serialization.custom import CODECS, CustomCodec
-from liferaft.serialization.hiding import Hidden, mask_of
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.values import JsonCodec
+from liferaft.serialization.readable.hiding import Hidden, mask_of
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import simulated
 from tests.http.test_gateway import client_of
+from tests.support.json_codec import json_codec
 from tools.memory_network import MemoryNetwork
 
 ItemT = TypeVar("ItemT")
@@ -238,7 +238,7 @@ def test_an_attribute_that_should_be_a_secret_is_not_shown_as_it_is() -> None:
 
 @pytest.mark.parametrize("mode", [Mode.JSON, Mode.STORED_JSON])
 def test_json_that_is_read_again_keeps_its_secrets(mode: Mode) -> None:
-    codec = JsonCodec(Login, mode=mode)
+    codec = json_codec(Login, mode=mode)
 
     assert LOGIN == codec.decode(codec.encode(LOGIN))
 

@@ -16,7 +16,7 @@ import liferaft
 from liferaft.http import Gateway
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.server.directory import read_description
-from liferaft.serialization.hiding import MASK
+from liferaft.serialization.readable.hiding import MASK
 from tests.http.test_gateway import client_of
 from tools.memory_network import MemoryNetwork
 

@@ -18,10 +18,11 @@ import liferaft
 from liferaft.http import Gateway
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.serialization.errors import Mismatch
-from liferaft.serialization.values import JsonCodec, ValueCodec
+from liferaft.serialization.values import ValueCodec
 from liferaft.testing import LocalActors
 from tests.real_models.instances import chosen_classes, instances_of
 from tests.replicated.commands import ALICE, Log, result_of
+from tests.support.json_codec import json_codec
 
 CLASSES = chosen_classes()
 OWN_MODELS = [name for name in CLASSES if name.startswith("own_models.")]
@@ -122,7 +123,7 @@ def gateway(cls: Any, values: list[Any]) -> None:
     instance = desk()
     with liferaft.serve(instance, desk, "127.0.0.1:0") as server:
         described: Any = liferaft.interface_class(liferaft.describe(server.address, name="Desk"))
-        decode = JsonCodec(list[cls]).decode
+        decode = json_codec(list[cls]).decode
         if hasattr(cls, "__geo_interface__"):
             described, decode = desk, pydantic.TypeAdapter(list[cls]).validate_json
         with (
@@ -145,7 +146,7 @@ def gateway(cls: Any, values: list[Any]) -> None:
 
 
 def set_fields_of(value: Any, cls: Any) -> dict[str, Any]:
-    fields: dict[str, Any] = msgspec.json.decode(JsonCodec(cls).encode(value))
+    fields: dict[str, Any] = msgspec.json.decode(json_codec(cls).encode(value))
     if not isinstance(value, pydantic.BaseModel):
         return fields
     unset = type(value).model_fields.keys() - value.model_fields_set
@@ -257,7 +258,7 @@ def test_an_optional_field_with_an_alias_is_refused_unless_its_name_is_accepted(
             id: int = sqlmodel.Field(default=1, primary_key=True)
             first_name: str | None = sqlmodel.Field(default=None, alias="firstName")
 
-        return JsonCodec(Member)
+        return json_codec(Member)
 
     assert member_with().decode("{}").first_name is None
     with pytest.raises(ValueError, match="would lose its field first_name"):

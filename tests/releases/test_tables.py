@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 import liferaft
-from liferaft.serialization.tables import TableCodec
+from liferaft.serialization.results import tables
 from tests.releases.installations import PRESENT, PROGRAMS
 from tests.support.running import output_of
 
@@ -37,9 +37,7 @@ def test_a_new_client_follows_its_server_to_the_old_release_and_back(first, monk
     for installation in (PRESENT, first, PRESENT):
         with (
             served(installation, address) as address,
-            mock.patch.object(
-                TableCodec, "decode", autospec=True, side_effect=TableCodec.decode
-            ) as decode,
+            mock.patch.object(tables, "_decode_parts", side_effect=tables._decode_parts) as decode,
         ):
             database = database or liferaft.connect(rows.Database, address, timeout=60)
             rows.check(database)

@@ -21,8 +21,8 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.transport.frames import joined
 from liferaft.rpc.wire.codec import decode_failure, decode_frame
 from liferaft.rpc.wire.frames import Call, Failure, Reply
-from liferaft.serialization.values import JsonCodec
 from tests.rpc.values import Account, Customer, Money, Order, RushOrder, customer
+from tests.support.json_codec import json_codec
 from tools.memory_network import MemoryNetwork
 
 TEA, RUSH, PRICE = Order(item="tea"), RushOrder(item="ice"), Money(3)
@@ -194,7 +194,7 @@ async def test_the_http_gateway_sends_only_the_fields_of_a_record() -> None:
 def test_json_takes_a_record_with_the_name_of_a_standard_type() -> None:
     record = dataclasses.make_dataclass("Path", [("steps", int)])
 
-    assert b'{"steps":2}' == JsonCodec(Any).encode(record(2))
+    assert b'{"steps":2}' == json_codec(Any).encode(record(2))
 
 
 def test_the_base_class_of_all_models_is_refused() -> None:

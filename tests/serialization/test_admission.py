@@ -14,14 +14,15 @@ from msgspec.msgpack import Ext
 
 from liferaft.errors import InvalidArgument
 from liferaft.rpc.wire.codec import ArgumentsCodec
-from liferaft.serialization import item_counts
-from liferaft.serialization.admission import check_carried
+from liferaft.serialization.admission import item_counts
+from liferaft.serialization.admission.costs import check_carried
+from liferaft.serialization.admission.item_counts import check_item_counts, check_json_item_counts
 from liferaft.serialization.converters import untyped
 from liferaft.serialization.errors import Mismatch
-from liferaft.serialization.invalid_fields import invalid_fields
-from liferaft.serialization.item_counts import check_item_counts, check_json_item_counts
 from liferaft.serialization.messagepack import encode
-from liferaft.serialization.values import JsonCodec, ValueCodec
+from liferaft.serialization.readable.invalid_fields import invalid_fields
+from liferaft.serialization.values import ValueCodec
+from tests.support.json_codec import json_codec
 
 
 def array_of(count: int, item: bytes) -> bytes:
@@ -58,7 +59,7 @@ def test_the_name_of_a_number_does_not_make_a_count(name: bytes, value: object) 
 
 
 def test_the_list_of_invalid_fields_has_a_value_beyond_a_limit() -> None:
-    (field,) = invalid_fields(JsonCodec(Counter).converter, [((), b'{"a": [1]}')])
+    (field,) = invalid_fields(json_codec(Counter).converter, [((), b'{"a": [1]}')])
 
     assert "Expected numbers" in field.msg
 

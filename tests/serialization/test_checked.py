@@ -31,11 +31,11 @@ from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.wire.codec import ArgumentsCodec
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.values import JsonCodec
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import simulated
 from tests.http.test_gateway import client_of
 from tests.replicated.commands import ALICE, Log, result_of
+from tests.support.json_codec import json_codec
 from tools.memory_network import MemoryNetwork
 
 Amount = Annotated[Decimal, Field(gt=0)]
@@ -264,7 +264,7 @@ async def test_the_gateway_answers_422(hint, good, bad):
     headers = {"content-type": "application/json"}
     async with client_of(gateway) as web:
         for value, status in (good, 200), (bad, 422):
-            body = b'{"value": %s}' % JsonCodec(hint).encode(value)
+            body = b'{"value": %s}' % json_codec(hint).encode(value)
             answer = await web.post("/Bank/use", content=body, headers=headers)
             assert answer.status_code == status
     gateway.close()
@@ -275,7 +275,7 @@ async def test_the_gateway_answers_422(hint, good, bad):
 
 @cases
 def test_a_job_is_checked_by_its_producer_or_else_by_the_worker(hint, good, bad):
-    values, json = Values(hint), JsonCodec(hint, mode=Mode.STORED_JSON)
+    values, json = Values(hint), json_codec(hint, mode=Mode.STORED_JSON)
 
     assert values.decode(values.encode(good), 1) == good
     assert values.decode(CHECKED_MARK + json.encode(good), 1) == good

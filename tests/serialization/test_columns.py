@@ -23,7 +23,7 @@ from msgspec.msgpack import Ext
 import liferaft
 from liferaft.rpc.wire.codec import ResultCodec
 from liferaft.serialization import values
-from liferaft.serialization.admission import admit_on_node
+from liferaft.serialization.admission.costs import admit_on_node
 from liferaft.serialization.context import Source
 from liferaft.serialization.converters import collections, untyped
 from liferaft.serialization.converters.records import RecordConverter
@@ -201,7 +201,9 @@ def test_a_table_has_the_values_of_its_rows(seed):
             count += 1
             with one_by_one():
                 expected = codec.decode(encode(codec.pack(rows)))
-            assert picture(expected) == picture(codec.decode(encode(table), tables=codec.tables))
+            assert picture(expected) == picture(
+                codec.decode(encode(table), read_table=codec.tables.read)
+            )
     assert count > 10
 
 

@@ -14,7 +14,8 @@ import liferaft
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.values import JsonCodec, PublicTypes, ValueCodec
+from liferaft.serialization.values import PublicTypes, ValueCodec
+from tests.support.json_codec import json_codec
 
 in_both_orders = pytest.mark.parametrize("step", [1, -1], ids=["as_written", "reversed"])
 
@@ -70,7 +71,7 @@ def test_the_receiver_checks_the_limit_of_a_record_inside_and_outside_of_a_model
     with pytest.raises(msgspec.ValidationError, match=">= 1"):
         ValueCodec(hint).decode(encode(data[::step]))
     with pytest.raises(msgspec.ValidationError, match=">= 1"):
-        JsonCodec(hint).decode(msgspec.json.encode(data[::step]))
+        json_codec(hint).decode(msgspec.json.encode(data[::step]))
 
 
 def test_a_model_checks_its_own_limits_after_its_validators() -> None:
@@ -82,7 +83,7 @@ def test_a_model_checks_its_own_limits_after_its_validators() -> None:
         def without_signs(cls, stars: list[int]) -> list[int]:
             return [abs(each) for each in stars]
 
-    assert [5] == JsonCodec(Rating).decode('{"stars": [-5]}').stars
+    assert [5] == json_codec(Rating).decode('{"stars": [-5]}').stars
 
 
 def test_a_limit_holds_in_a_typed_dict_that_a_dataclass_hides_from_its_model() -> None:
@@ -90,7 +91,7 @@ def test_a_limit_holds_in_a_typed_dict_that_a_dataclass_hides_from_its_model() -
         count: pydantic.PositiveInt
 
     basket = make_dataclass("Basket", [("line", Line)])
-    codec = JsonCodec(pydantic.create_model("Sale", basket=(basket, ...)))
+    codec = json_codec(pydantic.create_model("Sale", basket=(basket, ...)))
 
     with pytest.raises(msgspec.ValidationError, match=">= 1"):
         codec.decode('{"basket": {"line": {"count": -5}}}')

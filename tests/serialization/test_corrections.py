@@ -21,7 +21,8 @@ from liferaft.replicated.timers import Timers
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.values import JsonCodec, ValueCodec, encode_instance
+from liferaft.serialization.values import ValueCodec, encode_instance
+from tests.support.json_codec import json_codec
 
 Numbers = list[int] | list[float | None]
 Positive = list[Annotated[int, msgspec.Meta(gt=0)]] | list[float | None]
@@ -86,9 +87,9 @@ def test_a_union_prefers_a_member_that_keeps_each_int(hint, value, mode):
 
 
 def test_a_response_names_the_member_that_keeps_each_int():
-    response = JsonCodec(Numbers, mode=Mode.RESPONSE).encode([1])
+    response = json_codec(Numbers, mode=Mode.RESPONSE).encode([1])
 
-    assert "[1]" == repr(JsonCodec(Numbers).decode(response))
+    assert "[1]" == repr(json_codec(Numbers).decode(response))
 
 
 @pytest.mark.parametrize(

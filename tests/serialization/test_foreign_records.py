@@ -18,8 +18,9 @@ from liferaft.serialization.messagepack import encode
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import REPLICATED
 from liferaft.serialization.stored.state_codec import StateCodec
-from liferaft.serialization.values import JsonCodec, ValueCodec
+from liferaft.serialization.values import ValueCodec
 from liferaft.testing.simulated import SimulatedCluster
+from tests.support.json_codec import json_codec
 
 
 @dataclass
@@ -75,7 +76,7 @@ def host(hint):
 
 @pytest.mark.parametrize("table", [Table("a"), Table("a", title="b"), Table("a", width=8)])
 def test_a_record_with_an_init_var_arrives_equal(table):
-    codec, json = ValueCodec(Table), JsonCodec(Table)
+    codec, json = ValueCodec(Table), json_codec(Table)
 
     assert table == codec.decode(encode(codec.pack(table)))
     assert table == json.decode(json.encode(table))

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from liferaft.serialization.modes import Mode, UnknownFields
-from liferaft.serialization.values import JsonCodec
+from tests.support.json_codec import json_codec
 
 
 @dataclass
@@ -19,11 +19,11 @@ class Reading:
 
 
 def response(hint, value):
-    return JsonCodec(hint, mode=Mode.RESPONSE).encode(value)
+    return json_codec(hint, mode=Mode.RESPONSE).encode(value)
 
 
 def request(hint, data):
-    return JsonCodec(hint, unknown=UnknownFields.REFUSE).decode(data)
+    return json_codec(hint, unknown=UnknownFields.REFUSE).decode(data)
 
 
 @pytest.mark.parametrize(

@@ -32,6 +32,7 @@ from liferaft.serialization.converters.untyped import AnyConverter
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
+from liferaft.serialization.packing import Packing
 from liferaft.serialization.stored import encoding_check
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.values import ENCODING_ERRORS, ValueCodec
@@ -198,7 +199,7 @@ def test_a_sent_value_that_differs_from_its_copy_fails_by_columns_too(
     values, copies = data.draw(rows_with(pair))
 
     def check() -> None:
-        comparison.check_round_trip(values, None, lambda _: copies, Mode.CALL, ())
+        comparison.check_round_trip(values, None, Packing(), lambda _: copies, Mode.CALL, ())
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(comparison, "are_alike", lambda *_: False)

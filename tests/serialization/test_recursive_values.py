@@ -15,7 +15,8 @@ from liferaft.serialization.modes import Mode
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import ACTOR
 from liferaft.serialization.stored.state_codec import StateCodec
-from liferaft.serialization.values import JsonCodec, ValueCodec
+from liferaft.serialization.values import ValueCodec
+from tests.support.json_codec import json_codec
 
 DEPTH = 10
 
@@ -133,9 +134,9 @@ def test_a_union_of_typed_dicts_packs_each_level_a_few_times(packed, mode):
 
 
 def test_a_response_packs_each_level_a_few_times(packed):
-    response = JsonCodec(Number | Text, mode=Mode.RESPONSE).encode(chain("x"))
+    response = json_codec(Number | Text, mode=Mode.RESPONSE).encode(chain("x"))
 
-    assert chain("x") == JsonCodec(Number | Text).decode(response)
+    assert chain("x") == json_codec(Number | Text).decode(response)
     assert len(packed) <= 5 * DEPTH
 
 

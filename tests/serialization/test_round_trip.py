@@ -27,7 +27,8 @@ from hypothesis import strategies as st
 
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.values import ENCODING_ERRORS, JsonCodec, ValueCodec
+from liferaft.serialization.values import ENCODING_ERRORS, ValueCodec
+from tests.support.json_codec import json_codec
 from tests.support.pydantic_versions import NEEDS_PYDANTIC_2_14
 
 JSON_MODES = (Mode.JSON, Mode.STORED_JSON)
@@ -220,8 +221,8 @@ def parameter_lists(draw: st.DrawFn) -> list[Example]:
 def transferred(hint: Any, value: object, mode: Mode) -> object:
     try:
         if mode in JSON_MODES:
-            json_codec = JsonCodec(hint, mode=mode)
-            return json_codec.decode(json_codec.encode(value))
+            as_json = json_codec(hint, mode=mode)
+            return as_json.decode(as_json.encode(value))
         codec = ValueCodec(hint, mode=mode)
         return codec.decode(encode(codec.pack(value)))
     except ENCODING_ERRORS:

@@ -13,13 +13,15 @@ import liferaft
 from liferaft.rpc.schema.compatibility import Adapters, encoded_description
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.outlines import annotation_text
+from liferaft.serialization.admission.checks import checking_codec
 from liferaft.serialization.context import sharing_records
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.sealed import members_of_sealed
 from liferaft.serialization.stored.type_graph import annotation_of, graph_of
-from liferaft.serialization.values import JsonCodec, ValueCodec
+from liferaft.serialization.values import ValueCodec
+from tests.support.json_codec import json_codec
 
 T = TypeVar("T")
 
@@ -155,7 +157,7 @@ def test_a_value_keeps_its_class(hint, value, mode):
 
 @pytest.mark.parametrize(("hint", "value"), VALUES)
 def test_a_value_keeps_its_class_in_json(hint, value):
-    codec = JsonCodec(hint)
+    codec = json_codec(hint)
 
     assert value == codec.decode(codec.encode(value))
 
@@ -271,7 +273,7 @@ def test_a_validator_of_the_base_checks_each_member():
 
     hint = Annotated[Rule | None, pydantic.AfterValidator(is_cheap)]
     with sharing_records():
-        codec = ValueCodec(hint).checking
+        codec = checking_codec(ValueCodec(hint), {})
 
     assert Flat(5) == codec.decode(encoded(hint, Flat(5)))
     with pytest.raises(Mismatch, match="too expensive"):
@@ -279,7 +281,7 @@ def test_a_validator_of_the_base_checks_each_member():
 
 
 def test_a_response_has_the_tag_beside_a_serializer():
-    response = JsonCodec(Message, mode=Mode.RESPONSE).encode(Login(name="ann"))
+    response = json_codec(Message, mode=Mode.RESPONSE).encode(Login(name="ann"))
 
     assert b'{"type":"Login","value":"hidden"}' == response
 
@@ -306,7 +308,7 @@ class WithWrappedField(pydantic.BaseModel):
 )
 def test_pydantic_must_not_write_a_subclass_as_its_base(hint, mode):
     with pytest.raises(UnsupportedType, match="a subclass of the sealed Event as its base"):
-        JsonCodec(hint, mode=mode)
+        json_codec(hint, mode=mode)
 
 
 def test_a_secret_may_hold_a_subclass():
@@ -330,4 +332,4 @@ def test_a_second_subclass_does_not_lower_the_allowed_depth():
 
 def test_a_serializer_must_not_get_the_secret_of_a_subclass():
     with pytest.raises(UnsupportedType, match="might reveal it"):
-        JsonCodec(Account, mode=Mode.RESPONSE)
+        json_codec(Account, mode=Mode.RESPONSE)

@@ -17,9 +17,10 @@ from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.stored.encoding_check import EncodingCheck
-from liferaft.serialization.values import JsonCodec, ValueCodec
+from liferaft.serialization.values import ValueCodec
 from liferaft.testing.sim.checks.replicas import _difference
 from tests.fuzz.value_targets import named
+from tests.support.json_codec import json_codec
 
 MOVED = OrderedDict(a=1, b=2)
 MOVED.move_to_end("a")
@@ -68,7 +69,7 @@ def test_dicts_and_views_arrive_plain() -> None:
 
 
 def test_json_has_only_the_items() -> None:
-    assert b"[1]" == JsonCodec(deque[int]).encode(deque([1], 2))
+    assert b"[1]" == json_codec(deque[int]).encode(deque([1], 2))
     assert deque([1]) == read_json("[1]", deque[int], "it")
 
 
@@ -77,7 +78,7 @@ def test_a_model_from_json_has_the_factory_that_pydantic_chooses(is_strict: bool
     class Index(pydantic.BaseModel, strict=is_strict):
         pages: defaultdict[str, list[int]]
 
-    pages = JsonCodec(Index).decode('{"pages": {"a": [1]}}').pages
+    pages = json_codec(Index).decode('{"pages": {"a": [1]}}').pages
 
     assert ([1], []) == (pages["a"], pages["b"])
 

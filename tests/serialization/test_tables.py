@@ -21,7 +21,7 @@ TABLE = [NAME, ["price"], ["Decimal"], PRICES]
 
 def decode(table, hint=Any, mode=Mode.CALL):
     codec = ResultCodec("method", hint, mode=mode)
-    return codec.decode(encode(table), tables=codec.tables)
+    return codec.decode(encode(table), read_table=codec.tables and codec.tables.read)
 
 
 def test_a_table_has_the_documented_form():

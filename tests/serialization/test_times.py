@@ -17,7 +17,8 @@ from liferaft.serialization.messagepack import encode
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import ACTOR, REPLICATED, StateRules
 from liferaft.serialization.stored.state_codec import StateCodec
-from liferaft.serialization.values import JsonCodec, ValueCodec
+from liferaft.serialization.values import ValueCodec
+from tests.support.json_codec import json_codec
 
 BERLIN = ZoneInfo("Europe/Berlin")
 SUMMER = dt.datetime(2030, 7, 1, 9, tzinfo=BERLIN)
@@ -143,7 +144,7 @@ def test_a_key_has_the_text_of_the_extension() -> None:
 
 @pytest.mark.parametrize("hint", [dict[dt.datetime, int], dict, Any])
 def test_a_key_in_json_has_only_its_offset(hint: Any) -> None:
-    assert b'{"2030-07-01T09:00:00+02:00":1}' == JsonCodec(hint).encode({SUMMER: 1})
+    assert b'{"2030-07-01T09:00:00+02:00":1}' == json_codec(hint).encode({SUMMER: 1})
 
 
 @pytest.mark.parametrize(

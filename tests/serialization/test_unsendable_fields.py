@@ -25,9 +25,10 @@ from liferaft.serialization.records.classes import layout_of
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import ACTOR
 from liferaft.serialization.stored.state_codec import StateCodec
-from liferaft.serialization.values import JsonCodec, ValueCodec
+from liferaft.serialization.values import ValueCodec
 from liferaft.testing import ManualClock
 from tests.http.test_described_records import gateway_for, post, with_class_or_description
+from tests.support.json_codec import json_codec
 
 
 class Client:
@@ -81,7 +82,7 @@ RECORDS = [Data, Model, Struct, Attrs, Keys, Row]
 
 
 def copies_of(value: Any, cls: Any) -> list[Any]:
-    call, json, state = ValueCodec(cls), JsonCodec(cls), StateCodec(cls, ACTOR)
+    call, json, state = ValueCodec(cls), json_codec(cls), StateCodec(cls, ACTOR)
     return [
         call.decode(encode(call.pack(value))),
         json.decode(json.encode(value)),
@@ -138,7 +139,7 @@ def test_the_field_may_have_any_class_without_an_encoding(hint: Any) -> None:
     cls = make_dataclass("Holder", [("value", hint | list[int] | list[str] | None)])
 
     assert [cls(["a"])] * 2 == [
-        JsonCodec(cls).decode(JsonCodec(cls).encode(cls(["a"]))),
+        json_codec(cls).decode(json_codec(cls).encode(cls(["a"]))),
         ValueCodec(cls).decode(encode(ValueCodec(cls).pack(cls(["a"])))),
     ]
     with pytest.raises(Mismatch, match=r"Holder\.value"):

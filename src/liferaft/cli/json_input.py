@@ -15,6 +15,7 @@ from liferaft.errors import InvalidArgument
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.library_errors import json_error
 from liferaft.serialization.modes import UnknownFields
+from liferaft.serialization.readable.compilers import ReadableCompiler
 from liferaft.serialization.values import JsonCodec
 
 _LOOKS_LIKE_JSON: Final = re.compile(
@@ -89,7 +90,7 @@ def read_lines(lines: Iterable[bytes], hint: Any, where: str) -> Iterator[Any]:
 
 def _codec_of(hint: Any, where: str) -> JsonCodec:
     try:
-        return JsonCodec(hint, unknown=UnknownFields.REFUSE)
+        return JsonCodec(hint, unknown=UnknownFields.REFUSE, compiler=ReadableCompiler)
     except UnsupportedType as error:
         raise InvalidArgument(f"{where}: {error}") from error
 

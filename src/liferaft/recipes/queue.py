@@ -46,7 +46,7 @@ from liferaft.replicated.object_api import (
     shown_traceback,
 )
 from liferaft.rpc.schema.decorators import raises, role
-from liferaft.serialization.admission import carries
+from liferaft.serialization.admission.costs import carries
 
 State = Literal["dead", "delayed", "ready", "running"]
 

@@ -8,8 +8,8 @@ from typing import Any, Final
 import msgspec
 
 from liferaft.rpc.schema.interface import MethodSignature
-from liferaft.serialization import admission
-from liferaft.serialization.item_counts import UNCOUNTED_BYTES_MAX, check_item_counts
+from liferaft.serialization.admission import costs
+from liferaft.serialization.admission.item_counts import UNCOUNTED_BYTES_MAX, check_item_counts
 
 
 class NewCallCheck:
@@ -17,7 +17,7 @@ class NewCallCheck:
 
     def __init__(self, method: MethodSignature) -> None:
         codec = self._codec = method.arguments
-        self._values_in = getattr(method.function, admission.CARRIES, None)
+        self._values_in = getattr(method.function, costs.CARRIES, None)
         self.is_needed: Final = bool(
             self._values_in or codec.needs_admission or codec.has_any or codec.has_decimals
         )
@@ -32,8 +32,8 @@ class NewCallCheck:
         if is_large:
             codec.check(check_item_counts, arguments)
         if self._values_in is not None:
-            if is_large or admission.may_have_counter(bytes(arguments)):
+            if is_large or costs.may_have_counter(bytes(arguments)):
                 for each in self._values_in(*codec.decode(arguments)):
-                    codec.check(admission.check_carried, each)
+                    codec.check(costs.check_carried, each)
         elif self.is_needed:
-            run(lambda: codec.check(partial(admission.admit_on_node, codec.decode), arguments))
+            run(lambda: codec.check(partial(costs.admit_on_node, codec.decode), arguments))

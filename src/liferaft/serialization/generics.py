@@ -5,7 +5,14 @@ import sys
 import types
 import typing
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
+
+import typing_extensions
+
+UNIONS: Final = (typing.Union, types.UnionType)
+QUALIFIERS: Final = (Final, typing.Required, typing.NotRequired, typing_extensions.ReadOnly)
+WRAPPERS: Final = (typing.Annotated, *UNIONS, *QUALIFIERS)
+"""The origins whose arguments describe the value itself, and not its items."""
 
 Bindings = Mapping[Any, Any]
 """The values of a class's type variables."""

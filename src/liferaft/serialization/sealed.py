@@ -7,13 +7,15 @@ two nodes with the same code could decode an entry differently. It also has the 
 
 import inspect
 import sys
+import typing
 from collections.abc import Iterable
 from typing import Any, Final, TypeVar
 
 from liferaft.errors import InterfaceError
 from liferaft.serialization.corrections import Correction, applies
 from liferaft.serialization.errors import UnsupportedType
-from liferaft.serialization.records.classes import is_record
+from liferaft.serialization.generics import WRAPPERS, without_aliases
+from liferaft.serialization.records.classes import is_record, layout_of
 
 ClassT = TypeVar("ClassT", bound=type)
 
@@ -84,6 +86,26 @@ def _family_of(base: type) -> list[type]:
         for cls in family
         if (is_record(cls) or cls not in groups) and not inspect.isabstract(cls)
     ]
+
+
+def check_no_sealed(advice: str, *hints: Any) -> None:
+    """Refuse the annotations of values that pydantic writes, if they lead to a sealed class.
+
+    pydantic would use the fields of the base, and so also show one that a subclass hides.
+    """
+    for base in (each for hint in hints for each in reached_by(hint) if is_sealed(each)):
+        text = f"pydantic could write a subclass of the sealed {base.__name__} as its base"
+        raise UnsupportedType(f"{text}. {advice}")
+
+
+def reached_by(hint: Any) -> list[Any]:
+    """Return an annotation with its parts at any depth, also those in its records."""
+    found = [hint]
+    for each in map(without_aliases, found):
+        layout = None if typing.get_origin(each) in WRAPPERS else layout_of(each)
+        inner = typing.get_args(each) if layout is None else [f.hint for f in layout.fields]
+        found += [part for part in (*inner, *members_of_sealed(each)) if part not in found]
+    return list(map(without_aliases, found))
 
 
 def membership_rule(base: type) -> str:

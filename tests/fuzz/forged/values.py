@@ -26,13 +26,14 @@ from liferaft.serialization.nesting import is_nested_too_deep
 from liferaft.serialization.stored.encoding_check import EncodingCheck, is_mutable
 from liferaft.serialization.stored.rules import ACTOR, REPLICATED, StateRules
 from liferaft.serialization.stored.state_codec import StateCodec
-from liferaft.serialization.values import ENCODING_ERRORS, JsonCodec, ValueCodec
+from liferaft.serialization.values import ENCODING_ERRORS, ValueCodec
 from tests.fuzz.forged import trees
 from tests.fuzz.forged.batch import Step, check_size
 from tests.fuzz.forged.limits import Failure, limit_for
 from tests.fuzz.forged.samples import KEYS, OWN_CLASSES, SAMPLES, STANDARD_KEYS, TABLES
 from tests.fuzz.forged.trees import Node
 from tests.fuzz.target import Broken
+from tests.support.json_codec import json_codec
 
 CHANGES_PER_SAMPLE = 100
 
@@ -201,7 +202,7 @@ class ValueBatch:
         self._arguments = ArgumentsCodec("method", ["value"], [hint], known=OWN_CLASSES)
         self._json = None
         if not contains_array_type(hint):
-            self._json = JsonCodec(hint, unknown=UnknownFields.REFUSE)
+            self._json = json_codec(hint, unknown=UnknownFields.REFUSE)
         self.trees = self._json_trees() if form is JSON else self._messagepack_trees()
         self._parts = parts
         parts += (node for tree in self.trees for _, node in trees.places(tree))
@@ -297,7 +298,9 @@ class TableBatch(ValueBatch):
 
     def __init__(self, parts: list[Node]) -> None:
         self._result = ResultCodec("method", Any, OWN_CLASSES)
-        self._decode_table = functools.partial(self._result.decode, tables=self._result.tables)
+        self._decode_table = functools.partial(
+            self._result.decode, read_table=self._result.tables.read
+        )
         super().__init__(Any, MESSAGEPACK, parts)
         self.name = "MessagePack table"
 

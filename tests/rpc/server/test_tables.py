@@ -13,7 +13,7 @@ from liferaft.errors import ProtocolError
 from liferaft.rpc.protocol.handshake import Handshake
 from liferaft.rpc.server.lines import ServedLine
 from liferaft.rpc.wire.codec import ResultCodec
-from liferaft.serialization.tables import TableCodec
+from liferaft.serialization.results.tables import TableCodec
 from liferaft.testing import SimulatedCluster
 
 ROWS = [{"id": number, "day": dt.date(2030, 1, 1)} for number in range(20)]

@@ -22,7 +22,8 @@ from liferaft.serialization.modes import Mode
 from liferaft.serialization.stored.field_check import FieldCheck, field_defaults
 from liferaft.serialization.stored.rules import REPLICATED
 from liferaft.serialization.stored.state_codec import StateCodec
-from liferaft.serialization.values import JsonCodec, PublicTypes, ValueCodec
+from liferaft.serialization.values import PublicTypes, ValueCodec
+from tests.support.json_codec import json_codec
 
 PAST = dt.date(2020, 1, 1)
 
@@ -142,7 +143,7 @@ def test_a_call_sends_the_plain_value_of_a_mixed_literal(choice: str) -> None:
     assert cls(x=choice) == ValueCodec(cls).decode(
         encode(ValueCodec(narrow).pack(narrow(x=choice)))
     )
-    assert cls(x=choice) == JsonCodec(cls).decode(f'{{"x": "{choice}"}}'.encode())
+    assert cls(x=choice) == json_codec(cls).decode(f'{{"x": "{choice}"}}'.encode())
     assert cls(x=choice) == loaded_as(cls, PublicTypes().of(cls)(x=str(choice)), is_mail=True)
 
 

@@ -34,6 +34,7 @@ from liferaft.rpc.runtime.threads import CallThread, ThreadIterator
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.schema.members import VARIABLE_KINDS
 from liferaft.rpc.schema.stream_types import StreamType
+from liferaft.serialization.readable.compilers import ReadableCompiler
 from liferaft.serialization.values import JsonCodec
 
 
@@ -141,7 +142,7 @@ def _split_key(arguments: Sequence[str]) -> tuple[str | None, Sequence[str]]:
 
 
 async def _print(results: AsyncIterator[Any]) -> None:
-    encode = JsonCodec(Any).encode
+    encode = JsonCodec(Any, compiler=ReadableCompiler).encode
     async for result in results:
         print(encode(result).decode(), flush=True)
 

@@ -50,9 +50,15 @@ from liferaft.serialization.constraints import CONSTRAINTS, is_field_info
 from liferaft.serialization.context import shared
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.generics import class_name
-from liferaft.serialization.hiding import Hidden, has_secret, has_serializer, is_excluded, mask_of
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.notes import notes_of
+from liferaft.serialization.readable.hiding import (
+    Hidden,
+    has_secret,
+    has_serializer,
+    is_excluded,
+    mask_of,
+)
+from liferaft.serialization.readable.notes import notes_of
 from liferaft.serialization.records.classes import is_record_or_enum, layout_of
 from liferaft.serialization.records.layout import STAND_IN, Field
 from liferaft.serialization.records.pydantic_models import COPIED_DEFAULTS, is_model

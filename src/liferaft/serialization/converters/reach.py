@@ -28,6 +28,7 @@ class Reach(NamedTuple):
     needs_round_trip_check: bool
     needs_admission: bool
     has_model: bool
+    has_checks: bool
     has_set: bool
     has_cycle: bool
     """Whether some converter contains itself."""
@@ -92,6 +93,7 @@ def reach_of(component: Sequence[Converter]) -> Reach:
         needs_round_trip_check=any(each.needs_round_trip_check for each in parts),
         needs_admission=any(each.needs_admission for each in parts),
         has_model=any(each.is_model for each in component) or any(e.has_model for e in below),
+        has_checks=any(e.is_checked for e in component) or any(e.has_checks for e in below),
         has_set=any(each.is_set for each in component) or any(each.has_set for each in below),
         has_cycle=is_cycle or any(each.has_cycle for each in below),
         has_tags_in_cycle=(is_cycle and any(each.may_need_tags for each in component))

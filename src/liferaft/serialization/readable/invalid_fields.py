@@ -23,11 +23,9 @@ from liferaft.serialization.converters.collections import (
     TupleConverter,
     has_length,
 )
-from liferaft.serialization.converters.open_models import OpenModelConverter
 from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.converters.unions import TaggedConverter, UnionConverter
 from liferaft.serialization.errors import Mismatch, Place, call_user_code
-from liferaft.serialization.hiding import MASK, is_secret
 from liferaft.serialization.library_errors import (
     pydantic_entries,
     split_path,
@@ -35,7 +33,9 @@ from liferaft.serialization.library_errors import (
     without_quoted_input,
 )
 from liferaft.serialization.nesting import check_json_depth
-from liferaft.serialization.notes import COPIED_NOTES, Notes
+from liferaft.serialization.readable.hiding import MASK, is_secret
+from liferaft.serialization.readable.notes import COPIED_NOTES, Notes
+from liferaft.serialization.readable.open_models import OpenModelConverter
 from liferaft.serialization.records.pydantic_models import EXTRA_FIELDS, is_model
 
 Location: TypeAlias = tuple[str | int, ...]

@@ -1,4 +1,4 @@
-"""The limits on a new value, which keep a few bytes from costing much time or memory.
+"""The limits on the cost of a new value, so that a few bytes cannot take much time or memory.
 
 They apply only where a call is admitted. A log, a state, a mail or a job is decoded without them,
 because a refusal there would lose data, or change the result of a replay.
@@ -8,6 +8,8 @@ so the leader decodes it once more beforehand, if its annotations allow a costly
 mail or a job the leader has no class, and `check_carried` reads only the bytes.
 """
 
+import contextlib
+import functools
 from collections.abc import Callable, Iterable
 from decimal import Decimal
 from typing import Any, Final, TypeVar
@@ -15,12 +17,15 @@ from typing import Any, Final, TypeVar
 import msgpack  # type: ignore[import-untyped]
 
 from liferaft.serialization import arrays
+from liferaft.serialization.admission.item_counts import check_item_counts
+from liferaft.serialization.compiler import converter_of
 from liferaft.serialization.context import Source, decode_from, validated_models
 from liferaft.serialization.converters.decimals import check_decimal_size
-from liferaft.serialization.errors import BeyondLimit, Mismatch
+from liferaft.serialization.custom import CODECS
+from liferaft.serialization.errors import BeyondLimit, Mismatch, call_user_code
 from liferaft.serialization.import_strings import parts_of
-from liferaft.serialization.item_counts import check_item_counts
 from liferaft.serialization.messagepack import TYPE_EXTENSION
+from liferaft.serialization.modes import Mode
 from liferaft.serialization.standard_containers import BAD_COUNTS, PLAIN_NUMBERS
 
 ValueT = TypeVar("ValueT")
@@ -50,6 +55,20 @@ def _check_decimals_in(models: list[Any]) -> None:
     for part in parts_of(models):
         if isinstance(part, Decimal):
             check_decimal_size(part)
+
+
+def has_limited_codec() -> bool:
+    """Return whether `Any` allows a class whose codec needs admission."""
+    return _needs_admission(tuple(CODECS))
+
+
+@functools.lru_cache(maxsize=1)
+def _needs_admission(classes: tuple[type, ...]) -> bool:
+    for cls in classes:
+        with contextlib.suppress(Mismatch):  # The receiver cannot decode such a class either.
+            if call_user_code(converter_of, cls, Mode.CALL).reach.needs_admission:
+                return True
+    return False
 
 
 def may_have_counter(data: bytes) -> bool:

@@ -5,21 +5,19 @@ a description has none of pydantic's types, so its annotations carry a `Hidden` 
 """
 
 import sys
-import types
 import typing
 from collections import abc, deque
 from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
-import typing_extensions
 
 from liferaft.serialization.constraints import has_decorator, is_field_info
 from liferaft.serialization.errors import Mismatch, UnsupportedType, call_user_code
-from liferaft.serialization.generics import without_aliases
-from liferaft.serialization.records.classes import attributes_of, is_record, layout_of
+from liferaft.serialization.generics import WRAPPERS, without_aliases
+from liferaft.serialization.records.classes import attributes_of, is_record
 from liferaft.serialization.records.layout import Field, Layout
-from liferaft.serialization.sealed import is_sealed, members_of_sealed
+from liferaft.serialization.sealed import check_no_sealed, reached_by
 
 MASK: Final = "**********"
 """What a response shows in place of a secret."""
@@ -36,10 +34,6 @@ _MAY_REVEAL: Final = (
 )
 
 _PLAIN: Final = frozenset({str, int, float})
-_WRAPPERS: Final = (
-    *(typing.Annotated, typing.Union, types.UnionType),
-    *(Final, typing.Required, typing.NotRequired, typing_extensions.ReadOnly),
-)
 
 
 class Hidden(msgspec.Struct, frozen=True):
@@ -146,29 +140,9 @@ def check_writable(*hints: Any) -> None:
     check_no_sealed("Return a model that has only the values to show", *hints)
 
 
-def check_no_sealed(advice: str, *hints: Any) -> None:
-    """Refuse the annotations of values that pydantic writes, if they lead to a sealed class.
-
-    pydantic would use the fields of the base, and so also show one that a subclass hides.
-    """
-    for base in (each for hint in hints for each in _reached_by(hint) if is_sealed(each)):
-        text = f"pydantic could write a subclass of the sealed {base.__name__} as its base"
-        raise UnsupportedType(f"{text}. {advice}")
-
-
 def reaches_secret(hint: Any) -> bool:
     """Return whether a response masks any part of an annotation, also in its records."""
-    return any(map(has_secret, _reached_by(hint)))
-
-
-def _reached_by(hint: Any) -> list[Any]:
-    """Return an annotation with its parts at any depth, also those in its records."""
-    found = [hint]
-    for each in map(without_aliases, found):
-        layout = None if typing.get_origin(each) in _WRAPPERS else layout_of(each)
-        inner = typing.get_args(each) if layout is None else [f.hint for f in layout.fields]
-        found += [part for part in (*inner, *members_of_sealed(each)) if part not in found]
-    return list(map(without_aliases, found))
+    return any(map(has_secret, reached_by(hint)))
 
 
 def _holds_secret(value: Any) -> bool:
@@ -275,7 +249,7 @@ def _secret_mask_of(hint: Any) -> Hidden | None:
 
 def _parts(hint: Any) -> list[Any]:
     """Return the types that a value of an annotation can have, and the annotation's metadata."""
-    if typing.get_origin(hint) in _WRAPPERS:
+    if typing.get_origin(hint) in WRAPPERS:
         return [part for each in typing.get_args(hint) for part in _parts(each)]
     if isinstance(hint, typing.NewType):
         return _parts(hint.__supertype__)

@@ -5,9 +5,9 @@ from collections import abc, deque
 from typing import Any
 
 from liferaft.serialization.converters.base import Converter
-from liferaft.serialization.hiding import MASK
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.packing import Packing
+from liferaft.serialization.readable.hiding import MASK
 
 
 class SecretConverter(Converter):

@@ -103,8 +103,10 @@ class TableCodec:
             return None
         return [msgspec.Raw(_NAME), found.keys, names, *map(msgspec.Raw, encoded)]
 
-    def decode(self, data: msgspec.Raw | bytes) -> list[Any]:
-        """Return the rows of a table; raises `msgspec.DecodeError` or `Mismatch`."""
+    def read(self, data: msgspec.Raw | bytes) -> list[Any] | None:
+        """Return the rows, or None if this is no table; raises `DecodeError` or `Mismatch`."""
+        if len(data) < TABLE_BYTES_MIN or not is_table(data):
+            return None
         parts = _decode_parts(data)
         if len(parts) < 4:
             raise Mismatch("Expected a table with a column")

@@ -1,19 +1,32 @@
-"""The converter that lets pydantic check the constraints which msgspec cannot check.
+"""Lets pydantic check, in a new value, the constraints that msgspec cannot check.
 
-It exists only in the converters for new values (`modes.NewValues`). A log, a state and a
-signature use other converters, so no constraint can change them.
+A new value is decoded by a second codec, which `CheckingCompiler` builds. A log, a state and a
+signature use the converters of the plain `Compiler`, so no such constraint can change them.
 """
 
 import dataclasses
 import sys
 import types
 import typing
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from liferaft.serialization.constraints import constrained, has_decorator
+import msgspec
+
+from liferaft.serialization.compiler import Compiler, HintContext, has_met_constraints
+from liferaft.serialization.constraints import (
+    Allowed,
+    Limits,
+    any_of,
+    beyond,
+    constrained,
+    for_member,
+    is_checked_whole,
+)
+from liferaft.serialization.context import sharing_records
 from liferaft.serialization.converters.base import Converter
+from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.errors import Mismatch, mismatch_of
 from liferaft.serialization.import_strings import guarded, imports_names
 from liferaft.serialization.messagepack import encode
@@ -21,9 +34,59 @@ from liferaft.serialization.modes import Mode
 from liferaft.serialization.non_finite import encode_json
 from liferaft.serialization.packing import Packing
 from liferaft.serialization.records.classes import attributes_of, is_record
+from liferaft.serialization.values import ValueCodec
 
 Validate = Callable[[Any], Any]
 """Returns the value that pydantic makes of a value, or raises."""
+
+
+def checking_codec(codec: ValueCodec, defaults: Mapping[int, object]) -> ValueCodec | None:
+    """Return a codec like `codec` that also checks; None if there is nothing to check.
+
+    `defaults` has the values that need no check, by their position in a tuple. Call this late,
+    because a class under `Any` may get its constraints from a later method of the interface.
+    """
+    with sharing_records(codec.shared):
+        if not has_met_constraints():
+            return None
+        hint = codec.hint
+        if defaults:
+            items = list(typing.get_args(hint))
+            for position, value in defaults.items():
+                items[position] = constrained(items[position], [Allowed(value)])
+            hint = types.GenericAlias(tuple, tuple(items))
+        checking = ValueCodec(
+            hint, codec.known, mode=codec.mode, unknown=codec.unknown, compiler=CheckingCompiler
+        )
+    return checking if checking.has_checks or checking.has_any else None
+
+
+class CheckingCompiler(Compiler):
+    """Builds the converters of new values, with a `CheckedConverter` for each constraint."""
+
+    def _with_checks(
+        self, hint: Any, converter: Converter, limits: Limits, unchecked: Sequence[object]
+    ) -> Converter:
+        if type(converter) is RecordConverter and is_checked_whole(converter.cls):
+            converter = CheckedConverter(converter, self._mode, dataclass_validator(converter.cls))
+        if metadata := beyond(limits, unchecked):
+            allowed = [v for each in unchecked if isinstance(each, Allowed) for v in each.values]
+            return CheckedConverter(converter, self._mode, validator_for(hint, metadata), allowed)
+        return converter
+
+    def _compile_member(self, hint: Any, union: Sequence[Any], context: HintContext) -> Converter:
+        if context.unchecked is not None:
+            is_alone = len(set(union) - {types.NoneType, msgspec.UnsetType}) == 1
+            own = for_member(self._unwrap(hint, context)[0], context.unchecked, is_alone=is_alone)
+            # A sender gives the "*" of `Word | Literal["*"]` the tag of the text.
+            literals = [each for each in union if typing.get_origin(each) is typing.Literal]
+            own += [Allowed(*typing.get_args(each)) for each in literals if each is not hint]
+            members = [self._unwrap(each, context._replace(unchecked=own)) for each in union]
+            hint, context = self._unwrap(hint, context._replace(unchecked=own))
+            twins = [found.unchecked or () for each, found in members if each == hint]
+            if len(twins) > 1:  # The sender cannot tell them apart, as in `Word | Digits`.
+                context = context._replace(unchecked=any_of(twins))
+        return self._compile(hint, context)
 
 
 class CheckedConverter(Converter):
@@ -33,6 +96,7 @@ class CheckedConverter(Converter):
     """
 
     is_native = False
+    is_checked = True
 
     def __init__(
         self, inner: Converter, mode: Mode, validate: Validate, allowed: Sequence[object] = ()
@@ -126,16 +190,6 @@ def _validator(annotation: Any, **options: bool) -> Validate:
 
 def _refuse(reason: str, _: Any) -> Any:
     raise Mismatch(f"{reason}. Install pydantic 2.11 or later, or correct the annotation")
-
-
-def is_checked_whole(cls: Any) -> bool:
-    """Return whether the checks of a dataclass's fields may need its settings or other fields."""
-    if not (isinstance(cls, type) and dataclasses.is_dataclass(cls)):
-        return False
-    has_metadata = any(each.metadata for each in getattr(cls, "__pydantic_fields__", {}).values())
-    has_settings = bool(getattr(cls, "__pydantic_config__", None))
-    is_built = hasattr(cls, "__pydantic_validator__")
-    return (is_built and (has_metadata or has_settings)) or has_decorator(cls, "Validator")
 
 
 def dataclass_validator(cls: Any) -> Validate:
