@@ -12,7 +12,7 @@ from liferaft.levels import EVERYDAY_LEVEL
 from liferaft.recipes import Jobs
 from liferaft.replicated.hosted_object import host_objects
 from liferaft.replicated.versions import fingerprint
-from liferaft.serialization.sealed import members_of_sealed
+from liferaft.serialization.records.sealed import members_of_sealed
 from liferaft.testing import LocalActors, ManualClock, SimulatedCluster
 from tests.cli.harness import run
 from tests.support.modules import module_of  # noqa: F401 - a fixture

@@ -22,7 +22,7 @@ from liferaft.cluster.outcomes import OutcomeNote, Outcomes
 from liferaft.cluster.upgrades.state_transfer import ASK_INTERVAL, DECIDE_AFTER
 from liferaft.errors import InvariantViolated, LiferaftError
 from liferaft.raft.types import COMMAND, Entry, EntryId
-from liferaft.serialization.custom import CODECS, CustomCodec
+from liferaft.serialization.types.custom import CODECS, CustomCodec
 from liferaft.storage.line_files import overwrite_line
 from liferaft.storage.memory import MemoryDisk
 from liferaft.testing.sim.environment.loop import current_machine

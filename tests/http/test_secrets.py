@@ -21,9 +21,9 @@ from liferaft.http import Gateway
 from liferaft.http.problems import problem, problem_of
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.server.directory import read_description
-from liferaft.serialization.custom import CODECS, CustomCodec
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.readable.hiding import Hidden, mask_of
+from liferaft.serialization.types.custom import CODECS, CustomCodec
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import simulated
 from tests.http.test_gateway import client_of

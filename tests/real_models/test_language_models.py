@@ -12,7 +12,7 @@ from pydantic_ai.usage import RequestUsage
 
 import liferaft
 from liferaft.recipes.helpers.values import Values
-from liferaft.serialization.custom import CODECS
+from liferaft.serialization.types.custom import CODECS
 from liferaft.serialization.values import ValueCodec
 from tests.real_models.test_real_models import (
     actor,

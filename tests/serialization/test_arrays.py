@@ -17,7 +17,7 @@ from liferaft.http.gateway import Gateway
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.transport.leaky import Leak, LeakyNetwork
 from liferaft.rpc.wire.codec import encode
-from liferaft.serialization.arrays import ALIGNMENT
+from liferaft.serialization.types.arrays import ALIGNMENT
 from tests.serialization.large_array import ARRAY_BYTES
 from tools.memory_network import MemoryNetwork
 

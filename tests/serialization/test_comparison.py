@@ -16,9 +16,14 @@ import pydantic
 import pytest
 
 import liferaft
-from liferaft.serialization import comparison
-from liferaft.serialization.column_comparison import Column, Likeness, are_alike, has_columns
+from liferaft.serialization.converters import round_trip
 from liferaft.serialization.errors import Mismatch
+from liferaft.serialization.long_lists.column_comparison import (
+    Column,
+    Likeness,
+    are_alike,
+    has_columns,
+)
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.packing import Packing
@@ -175,7 +180,7 @@ def test_a_documented_conversion_of_another_argument_is_no_change() -> None:
 )
 def test_a_converted_value_is_still_compared(sent: object, copy: object) -> None:
     with pytest.raises(Mismatch, match=WOULD_CHANGE):
-        comparison.check_round_trip(sent, None, Packing(), lambda _: copy, Mode.CALL, ())
+        round_trip.check_round_trip(sent, None, Packing(), lambda _: copy, Mode.CALL, ())
 
 
 def test_a_value_without_hooks_needs_no_round_trip(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -313,7 +318,7 @@ class Trimmed:
 
 
 def test_unchanged_records_are_compared_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(comparison._Comparison, "compare")
+    monkeypatch.delattr(round_trip._Comparison, "compare")
     value = (1, [0.5] * COUNT, {"teas": [Trimmed("tea") for _ in range(COUNT)]})
     codec = ValueCodec(tuple[pydantic.PositiveInt, list[float], dict[str, list[Trimmed]]])
 

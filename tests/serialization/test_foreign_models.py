@@ -12,9 +12,9 @@ from liferaft.errors import ConfigurationError
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.serialization import compiler
 from liferaft.serialization.errors import UnsupportedType
-from liferaft.serialization.hooks import varying_fields
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.records.classes import layout_of
+from liferaft.serialization.records.hooks import varying_fields
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import REPLICATED
 from liferaft.serialization.stored.state_codec import StateCodec

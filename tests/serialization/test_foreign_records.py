@@ -12,12 +12,12 @@ import pytest
 from typing_extensions import TypedDict
 
 from liferaft.errors import ConfigurationError
-from liferaft.serialization.custom import CODECS, CustomCodec
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import REPLICATED
 from liferaft.serialization.stored.state_codec import StateCodec
+from liferaft.serialization.types.custom import CODECS, CustomCodec
 from liferaft.serialization.values import ValueCodec
 from liferaft.testing.simulated import SimulatedCluster
 from tests.support.json_codec import json_codec

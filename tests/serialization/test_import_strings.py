@@ -23,10 +23,10 @@ from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.timers import Timers
 from liferaft.rpc.wire.codec import ArgumentsCodec
-from liferaft.serialization.custom import CODECS, CustomCodec
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
+from liferaft.serialization.types.custom import CODECS, CustomCodec
 from liferaft.serialization.values import ValueCodec
 from liferaft.testing import LocalActors, SimulatedCluster
 from tests.replicated.commands import ALICE, Log, result_of

@@ -4,7 +4,7 @@ import msgspec
 import pydantic
 import pytest
 
-from liferaft.serialization import library_errors
+from liferaft.serialization.formats import library_errors
 
 
 class Line(msgspec.Struct, forbid_unknown_fields=True):

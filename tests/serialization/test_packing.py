@@ -8,9 +8,9 @@ import pydantic
 import pytest
 from typing_extensions import TypedDict
 
-from liferaft.serialization.columns import ROWS_MIN
-from liferaft.serialization.custom import CODECS, CustomCodec
+from liferaft.serialization.long_lists.columns import ROWS_MIN
 from liferaft.serialization.packing import Packing
+from liferaft.serialization.types.custom import CODECS, CustomCodec
 from liferaft.serialization.values import ValueCodec
 
 

@@ -24,7 +24,7 @@ from typing_extensions import TypedDict
 
 import liferaft
 from liferaft.errors import ConfigurationError
-from liferaft.serialization import comparison
+from liferaft.serialization.converters import round_trip
 from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.converters.collections import DictConverter
 from liferaft.serialization.converters.records import RecordConverter
@@ -199,10 +199,10 @@ def test_a_sent_value_that_differs_from_its_copy_fails_by_columns_too(
     values, copies = data.draw(rows_with(pair))
 
     def check() -> None:
-        comparison.check_round_trip(values, None, Packing(), lambda _: copies, Mode.CALL, ())
+        round_trip.check_round_trip(values, None, Packing(), lambda _: copies, Mode.CALL, ())
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(comparison, "are_alike", lambda *_: False)
+        patch.setattr(round_trip, "are_alike", lambda *_: False)
         ordinary = outcome(check)
 
     assert ordinary == outcome(check)

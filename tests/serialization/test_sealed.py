@@ -18,7 +18,7 @@ from liferaft.serialization.context import sharing_records
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.sealed import members_of_sealed
+from liferaft.serialization.records.sealed import members_of_sealed
 from liferaft.serialization.stored.type_graph import annotation_of, graph_of
 from liferaft.serialization.values import ValueCodec
 from tests.support.json_codec import json_codec

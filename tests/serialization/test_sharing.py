@@ -19,12 +19,12 @@ from liferaft.http import Gateway
 from liferaft.rpc.schema import compatibility
 from liferaft.rpc.schema.catalog import Catalog
 from liferaft.rpc.schema.interface import Interface, describe
-from liferaft.serialization import hooks
 from liferaft.serialization.compiler import Compiler
 from liferaft.serialization.context import sharing_records
 from liferaft.serialization.converters.records import LateFields, RecordConverter
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.messagepack import encode
+from liferaft.serialization.records import hooks
 from liferaft.serialization.values import ValueCodec
 from liferaft.testing import ManualClock
 

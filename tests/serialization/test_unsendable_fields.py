@@ -17,7 +17,6 @@ from liferaft.replicated.versions.fingerprint import class_fingerprint
 from liferaft.rpc.schema import interface
 from liferaft.serialization import compiler
 from liferaft.serialization.compiler import Compiler
-from liferaft.serialization.custom import CODECS, CustomCodec
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
@@ -25,6 +24,7 @@ from liferaft.serialization.records.classes import layout_of
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import ACTOR
 from liferaft.serialization.stored.state_codec import StateCodec
+from liferaft.serialization.types.custom import CODECS, CustomCodec
 from liferaft.serialization.values import ValueCodec
 from liferaft.testing import ManualClock
 from tests.http.test_described_records import gateway_for, post, with_class_or_description

@@ -13,7 +13,7 @@ import msgspec
 from liferaft.cli.output import shortened
 from liferaft.errors import InvalidArgument
 from liferaft.serialization.errors import Mismatch, UnsupportedType
-from liferaft.serialization.library_errors import json_error
+from liferaft.serialization.formats.library_errors import json_error
 from liferaft.serialization.modes import UnknownFields
 from liferaft.serialization.readable.compilers import ReadableCompiler
 from liferaft.serialization.values import JsonCodec

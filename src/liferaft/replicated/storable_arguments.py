@@ -18,13 +18,14 @@ import functools
 from collections.abc import Collection, Container
 from typing import Any
 
-from liferaft.serialization.custom import CODECS
 from liferaft.serialization.errors import UnsupportedType
-from liferaft.serialization.hooks import classes_in, hooks_of, schema_names
 from liferaft.serialization.records.classes import field_names
+from liferaft.serialization.records.hooks import hooks_of, schema_names
 from liferaft.serialization.stored.encoding_check import is_mutable
 from liferaft.serialization.stored.rules import ACTOR, REPLICATED
 from liferaft.serialization.stored.state_codec import StateCodec
+from liferaft.serialization.types.custom import CODECS
+from liferaft.serialization.values import classes_in
 
 
 class StoredTypes:

@@ -7,8 +7,8 @@ from typing import Any, Final
 import msgspec
 from msgspec.msgpack import Ext
 
-from liferaft.serialization import arrays
-from liferaft.serialization.standard_types import STANDARD_CODECS, TEXTUAL
+from liferaft.serialization.types import arrays
+from liferaft.serialization.types.standard_types import STANDARD_CODECS, TEXTUAL
 
 TYPE_EXTENSION: Final = 2
 """The MessagePack extension that names the type of a value whose annotation is `Any`."""

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple, TypeAlias
 import msgpack  # type: ignore[import-untyped]
 import numpy as np
 
-from liferaft.serialization.arrays import EXTENSION as ARRAY_EXTENSION
 from liferaft.serialization.messagepack import TYPE_EXTENSION, ZONED_TIME_EXTENSION
+from liferaft.serialization.types.arrays import EXTENSION as ARRAY_EXTENSION
 
 Node: TypeAlias = Any
 Path: TypeAlias = tuple[int, ...]

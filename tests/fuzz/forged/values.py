@@ -17,15 +17,15 @@ from liferaft.errors import ConfigurationError, InvalidArgument
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.digest import encoded_state
 from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec
-from liferaft.serialization.arrays import contains_array_type
 from liferaft.serialization.context import Source
 from liferaft.serialization.errors import Mismatch, UnsupportedType
+from liferaft.serialization.formats.nesting import is_nested_too_deep
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode, UnknownFields
-from liferaft.serialization.nesting import is_nested_too_deep
 from liferaft.serialization.stored.encoding_check import EncodingCheck, is_mutable
 from liferaft.serialization.stored.rules import ACTOR, REPLICATED, StateRules
 from liferaft.serialization.stored.state_codec import StateCodec
+from liferaft.serialization.types.arrays import contains_array_type
 from liferaft.serialization.values import ENCODING_ERRORS, ValueCodec
 from tests.fuzz.forged import trees
 from tests.fuzz.forged.batch import Step, check_size

@@ -29,7 +29,7 @@ from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import InvalidObject, SectionKind, read_sections, write_sections
 from liferaft.replicated.state import encoding, graph
 from liferaft.replicated.state.history import History
-from liferaft.serialization.custom import CODECS, CustomCodec
+from liferaft.serialization.types.custom import CODECS, CustomCodec
 
 TABLE = {number: [number] for number in range(6000)}  # more than `WatchedVariables` watches
 SETTINGS = MappingProxyType({"basic": SimpleNamespace(tags=partial(max, [1], [2]))})

@@ -15,9 +15,9 @@ import pydantic
 import pytest
 
 from liferaft.errors import ConfigurationError
-from liferaft.serialization.custom import CODECS, CustomCodec
 from liferaft.serialization.stored import encoding_check
 from liferaft.serialization.stored.encoding_check import EncodingCheck, restore_ints
+from liferaft.serialization.types.custom import CODECS, CustomCodec
 
 
 @pytest.fixture(autouse=True, params=[1, 1000], ids=["by columns", "one by one"])

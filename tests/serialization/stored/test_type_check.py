@@ -11,11 +11,11 @@ import pytest
 
 import liferaft
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.serialization.custom import CODECS, CustomCodec
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.stored.encoding_check import EncodingCheck
 from liferaft.serialization.stored.rules import ACTOR, REPLICATED, StateRules
 from liferaft.serialization.stored.state_codec import StateCodec
+from liferaft.serialization.types.custom import CODECS, CustomCodec
 from liferaft.testing import SimulatedCluster
 from tests.actors.harness import simulated
 

@@ -40,14 +40,14 @@ from liferaft.replicated.state.encoding import ObjectState, Pieces, PlainState
 from liferaft.replicated.state.history import History
 from liferaft.replicated.state.parts import state_attributes
 from liferaft.replicated.versions.determinism import watch_variables
-from liferaft.serialization import arrays, standard_containers
-from liferaft.serialization.custom import CODECS, codec_of
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import NAMED_TYPES, encode
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.records.classes import is_record_or_enum, layout_of, record_fields
-from liferaft.serialization.standard_types import BASIC
 from liferaft.serialization.stored.encoding_check import EncodingCheck, is_mutable
+from liferaft.serialization.types import arrays, standard_containers
+from liferaft.serialization.types.custom import CODECS, codec_of
+from liferaft.serialization.types.standard_types import BASIC
 from liferaft.serialization.values import ValueCodec
 from liferaft.storage.fork import report_progress
 

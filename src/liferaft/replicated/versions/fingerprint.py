@@ -46,9 +46,8 @@ from typing import Final, NamedTuple
 from liferaft.errors import InterfaceError
 from liferaft.replicated.interface import replicated_interface
 from liferaft.rpc.schema.interface import MethodSignature
-from liferaft.serialization.hooks import classes_in
-from liferaft.serialization.sealed import members_of_sealed
-from liferaft.serialization.values import unsendable_fields
+from liferaft.serialization.records.sealed import members_of_sealed
+from liferaft.serialization.values import classes_in, unsendable_fields
 
 FINGERPRINT_BYTES: Final = 8
 """The size of a fingerprint. With 64 bits, a code change has a 1 in 2^64 chance of being missed."""

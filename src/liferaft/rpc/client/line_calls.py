@@ -20,7 +20,7 @@ from liferaft.rpc.runtime.driver import CallDriver, Waiter
 from liferaft.rpc.transport.line_socket import LineSocket
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
-from liferaft.serialization.nesting import UNCHECKED_BYTES_MAX, is_nested_too_deep
+from liferaft.serialization.formats.nesting import UNCHECKED_BYTES_MAX, is_nested_too_deep
 
 PATIENCE: Final = ESTIMATE_MIN
 """Seconds for which a call waits at a silent line. The main connection would repeat it after the

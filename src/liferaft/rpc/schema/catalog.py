@@ -7,8 +7,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import inspect as types
 
-from liferaft.serialization.generics import class_name
 from liferaft.serialization.modes import Mode
+from liferaft.serialization.types.generics import class_name
 from liferaft.serialization.values import PublicTypes
 
 

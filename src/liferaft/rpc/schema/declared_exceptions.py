@@ -12,7 +12,7 @@ from liferaft.rpc.schema.outlines import annotation_text
 from liferaft.rpc.schema.reference_types import walk_of
 from liferaft.rpc.wire.exceptions import ExceptionCodec
 from liferaft.serialization.errors import UnsupportedType
-from liferaft.serialization.generics import annotations_of, hints_of
+from liferaft.serialization.types.generics import annotations_of, hints_of
 from liferaft.serialization.values import ValueCodec
 
 

@@ -43,13 +43,9 @@ from liferaft.rpc.schema.parameters import as_sent
 from liferaft.rpc.schema.reference_types import Marker, ReferenceTarget, replace_references
 from liferaft.rpc.schema.signatures import class_text, type_text
 from liferaft.rpc.schema.stream_types import StreamType
-from liferaft.serialization import standard_containers
 from liferaft.serialization.advice import is_file, needs_model, unsupported_text
-from liferaft.serialization.arrays import ARRAY_NAME, is_array_type
-from liferaft.serialization.constraints import CONSTRAINTS, is_field_info
 from liferaft.serialization.context import shared
 from liferaft.serialization.errors import UnsupportedType
-from liferaft.serialization.generics import class_name
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.readable.hiding import (
     Hidden,
@@ -62,6 +58,10 @@ from liferaft.serialization.readable.notes import notes_of
 from liferaft.serialization.records.classes import is_record_or_enum, layout_of
 from liferaft.serialization.records.layout import STAND_IN, Field
 from liferaft.serialization.records.pydantic_models import COPIED_DEFAULTS, is_model
+from liferaft.serialization.types import standard_containers
+from liferaft.serialization.types.arrays import ARRAY_NAME, is_array_type
+from liferaft.serialization.types.constraints import CONSTRAINTS, is_field_info
+from liferaft.serialization.types.generics import class_name
 from liferaft.serialization.values import ENCODING_ERRORS, PublicTypes
 
 NESTED_REFUSALS_MAX: Final = 20

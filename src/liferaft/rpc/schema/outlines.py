@@ -14,7 +14,7 @@ from liferaft.rpc.schema.parameters import declared_parameters
 from liferaft.rpc.schema.reference_types import ReferenceTarget
 from liferaft.rpc.schema.signatures import type_text
 from liferaft.serialization.advice import SELF_ADVICE
-from liferaft.serialization.generics import is_self, loosened, with_defaults, with_self
+from liferaft.serialization.types.generics import is_self, loosened, with_defaults, with_self
 
 
 def with_type_defaults(method: Method) -> Method:

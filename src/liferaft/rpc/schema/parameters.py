@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from liferaft.errors import InvalidArgument
 from liferaft.rpc.schema.members import VARIABLE_KINDS, Method, has_own_default, parameters_of
-from liferaft.serialization.generics import signature_of
+from liferaft.serialization.types.generics import signature_of
 
 ResultT = TypeVar("ResultT")
 

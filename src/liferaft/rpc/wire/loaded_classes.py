@@ -16,8 +16,8 @@ import msgspec
 
 from liferaft.errors import LiferaftError
 from liferaft.rpc.wire.remote_errors import MISLEADING
+from liferaft.serialization.formats.nesting import is_deeper_than
 from liferaft.serialization.messagepack import encode
-from liferaft.serialization.nesting import is_deeper_than
 from liferaft.serialization.values import ValueCodec
 from liferaft.system.installed import distribution_of
 from liferaft.system.interrupts import raise_if_interrupt

@@ -15,7 +15,17 @@ from typing import Any
 import msgspec
 
 from liferaft.serialization.compiler import Compiler, HintContext, has_met_constraints
-from liferaft.serialization.constraints import (
+from liferaft.serialization.context import sharing_records
+from liferaft.serialization.converters.base import Converter
+from liferaft.serialization.converters.records import RecordConverter
+from liferaft.serialization.errors import Mismatch, mismatch_of
+from liferaft.serialization.formats.non_finite import encode_json
+from liferaft.serialization.messagepack import encode
+from liferaft.serialization.modes import Mode
+from liferaft.serialization.packing import Packing
+from liferaft.serialization.records.classes import attributes_of, is_record
+from liferaft.serialization.records.import_strings import guarded, imports_names
+from liferaft.serialization.types.constraints import (
     Allowed,
     Limits,
     any_of,
@@ -24,16 +34,6 @@ from liferaft.serialization.constraints import (
     for_member,
     is_checked_whole,
 )
-from liferaft.serialization.context import sharing_records
-from liferaft.serialization.converters.base import Converter
-from liferaft.serialization.converters.records import RecordConverter
-from liferaft.serialization.errors import Mismatch, mismatch_of
-from liferaft.serialization.import_strings import guarded, imports_names
-from liferaft.serialization.messagepack import encode
-from liferaft.serialization.modes import Mode
-from liferaft.serialization.non_finite import encode_json
-from liferaft.serialization.packing import Packing
-from liferaft.serialization.records.classes import attributes_of, is_record
 from liferaft.serialization.values import ValueCodec
 
 Validate = Callable[[Any], Any]

@@ -16,17 +16,17 @@ from typing import Any, Final, TypeVar
 
 import msgpack  # type: ignore[import-untyped]
 
-from liferaft.serialization import arrays
 from liferaft.serialization.admission.item_counts import check_item_counts
 from liferaft.serialization.compiler import converter_of
 from liferaft.serialization.context import Source, decode_from, validated_models
 from liferaft.serialization.converters.decimals import check_decimal_size
-from liferaft.serialization.custom import CODECS
 from liferaft.serialization.errors import BeyondLimit, Mismatch, call_user_code
-from liferaft.serialization.import_strings import parts_of
 from liferaft.serialization.messagepack import TYPE_EXTENSION
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.standard_containers import BAD_COUNTS, PLAIN_NUMBERS
+from liferaft.serialization.records.import_strings import parts_of
+from liferaft.serialization.types import arrays
+from liferaft.serialization.types.custom import CODECS
+from liferaft.serialization.types.standard_containers import BAD_COUNTS, PLAIN_NUMBERS
 
 ValueT = TypeVar("ValueT")
 

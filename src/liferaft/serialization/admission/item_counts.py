@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from liferaft.serialization.errors import Mismatch
-from liferaft.serialization.nesting import NOT_CONTAINERS, SIZES, size_of_long_value
+from liferaft.serialization.formats.nesting import NOT_CONTAINERS, SIZES, size_of_long_value
 
 ITEMS_MAX: Final = 12_000_000
 """The items of all lists, dicts and records. A full frame of floats has 7.5 million."""

@@ -17,7 +17,6 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import asdict
 
-from liferaft.serialization import columns
 from liferaft.serialization.converters.base import Converter, reachable
 from liferaft.serialization.converters.choices import LiteralConverter
 from liferaft.serialization.converters.collections import (
@@ -30,6 +29,7 @@ from liferaft.serialization.converters.records import Adapt, RecordConverter
 from liferaft.serialization.converters.scalars import ScalarConverter
 from liferaft.serialization.converters.times import TimeConverter
 from liferaft.serialization.converters.unions import UnionConverter
+from liferaft.serialization.long_lists import columns
 from liferaft.serialization.modes import Mode, UnknownFields
 from liferaft.serialization.packing import Packing
 from liferaft.serialization.records.layout import Layout

@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from liferaft.serialization.column_comparison import address_of
 from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.converters.collections import (
     DictConverter,
@@ -27,6 +26,7 @@ from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.converters.unions import Tags, UnionConverter, flattened, with_detail
 from liferaft.serialization.corrections import Correction
 from liferaft.serialization.errors import Mismatch
+from liferaft.serialization.long_lists.column_comparison import address_of
 from liferaft.serialization.messagepack import encode, make_decoder
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.packing import Packing

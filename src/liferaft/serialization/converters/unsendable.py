@@ -12,10 +12,10 @@ from liferaft.serialization.converters.rivals import union_converter
 from liferaft.serialization.converters.scalars import ScalarConverter
 from liferaft.serialization.converters.unions import Tags, UnionConverter
 from liferaft.serialization.errors import Mismatch, UnsupportedType
-from liferaft.serialization.generics import with_none
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.packing import Packing
 from liferaft.serialization.records.layout import Field, Layout
+from liferaft.serialization.types.generics import with_none
 
 _EMPTY_FACTORIES: Final = (list, dict, set, frozenset, tuple)
 

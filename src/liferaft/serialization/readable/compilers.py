@@ -11,7 +11,6 @@ from liferaft.serialization.context import shared
 from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.converters.custom import CustomConverter
 from liferaft.serialization.converters.records import RecordConverter
-from liferaft.serialization.custom import CustomCodec
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.modes import Mode
 from liferaft.serialization.readable.hiding import (
@@ -31,6 +30,7 @@ from liferaft.serialization.readable.open_models import OpenModelConverter
 from liferaft.serialization.records.classes import layout_of
 from liferaft.serialization.records.layout import Layout
 from liferaft.serialization.records.pydantic_models import has_extra_fields
+from liferaft.serialization.types.custom import CustomCodec
 
 
 class ReadableCompiler(Compiler):

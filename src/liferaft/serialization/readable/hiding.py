@@ -12,12 +12,12 @@ from typing import Any, Final
 
 import msgspec
 
-from liferaft.serialization.constraints import has_decorator, is_field_info
 from liferaft.serialization.errors import Mismatch, UnsupportedType, call_user_code
-from liferaft.serialization.generics import WRAPPERS, without_aliases
 from liferaft.serialization.records.classes import attributes_of, is_record
 from liferaft.serialization.records.layout import Field, Layout
-from liferaft.serialization.sealed import check_no_sealed, reached_by
+from liferaft.serialization.records.sealed import check_no_sealed, reached_by
+from liferaft.serialization.types.constraints import has_decorator, is_field_info
+from liferaft.serialization.types.generics import WRAPPERS, without_aliases
 
 MASK: Final = "**********"
 """What a response shows in place of a secret."""

@@ -14,7 +14,6 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from liferaft.serialization.constraints import checkable, constrained, merged
 from liferaft.serialization.context import Source, decode_from
 from liferaft.serialization.converters.base import Converter, reachable
 from liferaft.serialization.converters.collections import (
@@ -26,17 +25,18 @@ from liferaft.serialization.converters.collections import (
 from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.converters.unions import TaggedConverter, UnionConverter
 from liferaft.serialization.errors import Mismatch, Place, call_user_code
-from liferaft.serialization.library_errors import (
+from liferaft.serialization.formats.library_errors import (
     pydantic_entries,
     split_path,
     steps_of,
     without_quoted_input,
 )
-from liferaft.serialization.nesting import check_json_depth
+from liferaft.serialization.formats.nesting import check_json_depth
 from liferaft.serialization.readable.hiding import MASK, is_secret
 from liferaft.serialization.readable.notes import COPIED_NOTES, Notes
 from liferaft.serialization.readable.open_models import OpenModelConverter
 from liferaft.serialization.records.pydantic_models import EXTRA_FIELDS, is_model
+from liferaft.serialization.types.constraints import checkable, constrained, merged
 
 Location: TypeAlias = tuple[str | int, ...]
 

@@ -11,10 +11,10 @@ from typing import Any, Final
 
 import msgspec
 
-from liferaft.serialization.constraints import BOUNDS, LENGTHS, limits_in
-from liferaft.serialization.generics import without_aliases
 from liferaft.serialization.records.layout import Field
 from liferaft.serialization.records.pydantic_models import is_model
+from liferaft.serialization.types.constraints import BOUNDS, LENGTHS, limits_in
+from liferaft.serialization.types.generics import without_aliases
 
 COPIED_NOTES: Final = "__liferaft_notes__"
 """The attribute in which a class that was made from a description has its notes, by field."""

@@ -7,7 +7,7 @@ import msgspec
 
 from liferaft.serialization.converters.records import Adapt, RecordConverter
 from liferaft.serialization.errors import Mismatch
-from liferaft.serialization.library_errors import split_path
+from liferaft.serialization.formats.library_errors import split_path
 from liferaft.serialization.modes import Mode, UnknownFields
 from liferaft.serialization.packing import Packing
 from liferaft.serialization.records.layout import Layout

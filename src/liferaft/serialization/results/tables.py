@@ -18,13 +18,13 @@ from typing import Any, Final
 import msgspec
 from msgspec.msgpack import Ext
 
-from liferaft.serialization import columns
 from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.converters.collections import DictConverter, ItemsConverter
 from liferaft.serialization.converters.untyped import AnyConverter, are_plain, is_standard
 from liferaft.serialization.errors import Mismatch
+from liferaft.serialization.long_lists import columns
 from liferaft.serialization.messagepack import TYPE_EXTENSION, encode
-from liferaft.serialization.standard_types import TEXTUAL
+from liferaft.serialization.types.standard_types import TEXTUAL
 
 _NAME: Final = encode(Ext(TYPE_EXTENSION, b"liferaft.table"))
 _CLASSES: Final[dict[str | None, Any]] = {None: Any} | {c.__name__: c | None for c in TEXTUAL}

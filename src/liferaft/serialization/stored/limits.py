@@ -19,7 +19,6 @@ from typing import Annotated, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from liferaft.serialization import constraints
 from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.converters.collections import (
     DictConverter,
@@ -37,7 +36,8 @@ from liferaft.serialization.records.pydantic_models import (
     hides_limits,
     is_model,
 )
-from liferaft.serialization.standard_containers import is_container, items_of
+from liferaft.serialization.types import constraints
+from liferaft.serialization.types.standard_containers import is_container, items_of
 
 Check: TypeAlias = Callable[[Any], None]
 """Raises `Mismatch` with the place and the limit. The value must fit its type."""

@@ -10,7 +10,6 @@ from typing import Final
 import msgspec
 
 from liferaft.serialization.advice import DEFAULTDICT_ADVICE, ITEMS_ADVICE
-from liferaft.serialization.constraints import CONSTRAINTS, has_constraint
 from liferaft.serialization.context import shared
 from liferaft.serialization.converters.arrays import ArrayConverter
 from liferaft.serialization.converters.base import Converter, reachable
@@ -26,6 +25,7 @@ from liferaft.serialization.modes import Mode
 from liferaft.serialization.records.classes import way_around
 from liferaft.serialization.records.pydantic_models import is_model
 from liferaft.serialization.stored.rules import StateRules
+from liferaft.serialization.types.constraints import CONSTRAINTS, has_constraint
 
 _VIEWS_OF_BYTES: Final = (msgspec.Raw, msgspec.msgpack.Ext, memoryview)
 

@@ -30,8 +30,8 @@ from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.converters.scalars import ScalarConverter
 from liferaft.serialization.converters.unions import TaggedConverter, UnionConverter
 from liferaft.serialization.converters.untyped import AnyConverter
-from liferaft.serialization.standard_types import STANDARD_CODECS
 from liferaft.serialization.stored.field_check import has_constant_default
+from liferaft.serialization.types.standard_types import STANDARD_CODECS
 
 NAMED: Final = " with the name of its class"
 """Follows the name of a kind that a union stores with a tag."""

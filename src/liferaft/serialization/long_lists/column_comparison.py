@@ -1,7 +1,7 @@
 """Finds quickly that many values equal their copies.
 
-Comparing a large value part by part takes far longer than encoding it. So `comparison` and
-`stored.encoding_check` first try `are_alike`, which works on *columns*: the same field of many
+Comparing a large value part by part takes far longer than encoding it. So `round_trip` and
+`encoding_check` first try `are_alike`, which works on *columns*: the same field of many
 records, or the items of many containers. Its loops run in C. It can only say yes. In any other
 case, the caller compares part by part, and words the error.
 """

@@ -16,7 +16,7 @@ from typing import Annotated, Any, Final, TypeAlias
 import msgspec
 
 from liferaft.serialization.errors import UnsupportedType
-from liferaft.serialization.generics import is_fixed_tuple
+from liferaft.serialization.types.generics import is_fixed_tuple
 
 CONSTRAINTS: Final = (
     "gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "tz",

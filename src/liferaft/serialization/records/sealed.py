@@ -14,8 +14,8 @@ from typing import Any, Final, TypeVar
 from liferaft.errors import InterfaceError
 from liferaft.serialization.corrections import Correction, applies
 from liferaft.serialization.errors import UnsupportedType
-from liferaft.serialization.generics import WRAPPERS, without_aliases
 from liferaft.serialization.records.classes import is_record, layout_of
+from liferaft.serialization.types.generics import WRAPPERS, without_aliases
 
 ClassT = TypeVar("ClassT", bound=type)
 

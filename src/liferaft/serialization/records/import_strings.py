@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from liferaft.serialization.context import Source, current_source, is_pydantic_decoding
-from liferaft.serialization.standard_types import BASIC
+from liferaft.serialization.types.standard_types import BASIC
 
 _REFUSAL: Final = (
     "an `ImportString` would run code that the sender chooses: give the field the type"

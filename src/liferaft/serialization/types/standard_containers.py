@@ -33,8 +33,8 @@ from types import GenericAlias
 from typing import Any, Final, get_args, get_origin
 
 from liferaft.serialization.context import current_source
-from liferaft.serialization.custom import CODECS
 from liferaft.serialization.errors import BeyondLimit
+from liferaft.serialization.types.custom import CODECS
 
 DICT_KINDS: Final = (Counter, OrderedDict, defaultdict)
 _CLASSES: Final = (*DICT_KINDS, deque)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeVar
 
 from liferaft.errors import ConfigurationError
-from liferaft.serialization.generics import hints_of
+from liferaft.serialization.types.generics import hints_of
 
 ValueT = TypeVar("ValueT")
 

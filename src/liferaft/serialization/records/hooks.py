@@ -6,22 +6,15 @@ a closure, such as the function of an `annotated_types.Predicate`.
 """
 
 from collections.abc import Container, Iterable, Iterator
-from itertools import chain
 from typing import Any, Final
 
-from liferaft.serialization.converters.base import Converter
-from liferaft.serialization.custom import CODECS
 from liferaft.serialization.records.classes import field_names
 from liferaft.serialization.records.pydantic_models import is_model, is_table
+from liferaft.serialization.types.custom import CODECS
 
 _HOOKS: Final = ("__post_init__", "__attrs_pre_init__", "__attrs_post_init__", "model_post_init")
 _VALIDATOR_KINDS: Final = ("no-info", "with-info")
 """The types of the parts of a pydantic schema that contain a validator's function."""
-
-
-def classes_in(converters: Iterable[Converter]) -> list[type]:
-    """Return the classes that some converters decode, at any depth, and also the generic ones."""
-    return list(dict.fromkeys(chain.from_iterable(each.reach.origins for each in converters)))
 
 
 def hooks_of(cls: Any, *, is_called: bool, apart: Container[str] = ()) -> Iterator[object]:

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
-from liferaft.serialization.array_types import array_type_of
+from liferaft.serialization.types.array_types import array_type_of
 
 ARRAY_NAME: Final = "ndarray"
 

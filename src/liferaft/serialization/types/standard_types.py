@@ -24,7 +24,7 @@ from types import EllipsisType, NoneType
 from typing import Final
 from uuid import UUID
 
-from liferaft.serialization.custom import CustomCodec
+from liferaft.serialization.types.custom import CustomCodec
 
 # msgspec supports these three groups itself.
 BASIC: Final = frozenset({NoneType, bool, int, float, str, bytes})

@@ -18,8 +18,10 @@ from typing import Any, Final
 
 import msgspec
 
-from liferaft.serialization import arrays
-from liferaft.serialization.column_comparison import (
+from liferaft.serialization.corrections import Correction
+from liferaft.serialization.errors import Mismatch
+from liferaft.serialization.formats.nesting import is_deeper_than
+from liferaft.serialization.long_lists.column_comparison import (
     _CONTAINERS,
     Column,
     Likeness,
@@ -27,16 +29,14 @@ from liferaft.serialization.column_comparison import (
     are_alike,
     has_columns,
 )
-from liferaft.serialization.corrections import Correction
-from liferaft.serialization.custom import codec_of
-from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
-from liferaft.serialization.nesting import is_deeper_than
 from liferaft.serialization.packing import Packing
 from liferaft.serialization.records.classes import attributes_of, field_names
 from liferaft.serialization.records.pydantic_models import is_model
-from liferaft.serialization.standard_types import BASIC, TEXTUAL
+from liferaft.serialization.types import arrays
+from liferaft.serialization.types.custom import codec_of
+from liferaft.serialization.types.standard_types import BASIC, TEXTUAL
 
 _EQ_LEVELS_MAX: Final = 6
 """The depth up to which it does not matter that pydantic's `==` may compare a part repeatedly."""
