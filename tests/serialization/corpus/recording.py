@@ -50,7 +50,7 @@ After an upgrade, a node could load another state or halt, and replicas could di
 
 Do not record the corpus again, and do not edit it. Instead:
 - If you did not mean to change this, correct your edit.
-- To refuse more, refuse only a new value, where the leader admits a command (see `admit`).
+- To refuse more, refuse only a new value, where the leader admits a command (see `admission`).
 - To encode, accept or word something otherwise, add a `Correction` with a new feature level, and
   keep the old behavior below that level. Old bytes must still decode to the same value.
 - If you have only renamed something, and the result is a crash, change corpus/adapter.py.
