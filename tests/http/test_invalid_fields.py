@@ -63,6 +63,7 @@ class Person(pydantic.BaseModel):
     by_year: dict[int, pydantic.conint(le=9)] = {}
     homes: list[Address] = []
     price: Decimal = Field(default=Decimal(1), gt=Decimal("0.5"))
+    fee: int | Decimal = 0
     huge: float = Field(default=0, le=2**70, ge=float("-inf"))
     place: tuple[Annotated[float, Field(le=90)], float] = (0, 0)
     codes: pydantic.RootModel[list[PositiveInt]] | None = None
@@ -200,6 +201,14 @@ async def test_each_line_of_a_stream_is_listed(web):
 
     found = [each["loc"] for each in answer.json()["errors"]]
     assert [["spans", 0, "start"], ["spans", 2, "end"]] == found
+
+
+async def test_a_huge_decimal_in_a_union_does_not_reach_pydantic(web):
+    # It would compute all digits to see whether this is an `int`, and a longer one takes hours.
+    answer = await web.post("/People/add", json={"person": {"name": "ann", "fee": "1e9999"}})
+
+    assert 422 == answer.status_code
+    assert "exponent of at most" in answer.json()["errors"][0]["msg"]
 
 
 async def test_no_secret_is_quoted(web):

@@ -9,6 +9,7 @@ import sys
 import types
 import typing
 from collections.abc import Callable, Collection, Mapping, Sequence
+from decimal import Decimal
 from functools import partial
 from typing import Any
 
@@ -67,6 +68,8 @@ class CheckingCompiler(Compiler):
     def _with_checks(
         self, hint: Any, converter: Converter, limits: Limits, unchecked: Sequence[object]
     ) -> Converter:
+        if hint is Decimal and self._limits_decimals:
+            converter.is_native = False  # In JSON, a union would otherwise not call its `unpack`.
         if type(converter) is RecordConverter and is_checked_whole(converter.cls):
             converter = CheckedConverter(converter, self._mode, dataclass_validator(converter.cls))
         if metadata := beyond(limits, unchecked):
