@@ -25,7 +25,7 @@ def idempotent(method: MethodT) -> MethodT:
     """Mark a method that may be executed twice, so that it is repeated if the server restarts.
 
     Without this decorator, a call that was in progress during the restart raises `OutcomeUnknown`.
-    With it, a refusal such as `Unauthenticated` says only that the last attempt was not executed.
+    With it, a command raises that error only if it may have run and its repetition is refused.
     """
     setattr(method, IDEMPOTENT, True)
     return method
