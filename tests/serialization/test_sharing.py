@@ -21,7 +21,7 @@ from liferaft.rpc.schema.catalog import Catalog
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.serialization.compiler import Compiler
 from liferaft.serialization.context import sharing_records
-from liferaft.serialization.converters.records import LateFields, RecordConverter
+from liferaft.serialization.converters.records import RecordConverter
 from liferaft.serialization.errors import UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.records import hooks
@@ -261,10 +261,10 @@ def _interrupt(*_):
 def test_a_thread_waits_for_the_records_that_another_one_is_compiling(ring, monkeypatch):
     module = ring(3)
     codec = ValueCodec(Any, [module.R0, module.R1])
-    original = LateFields.resolve
+    original = RecordConverter.set_children
     others = []
 
-    def resolve(self, *arguments):
+    def set_children(self, *arguments):
         if not others:
             others.append(threading.Thread(target=codec.pack, args=[module.R1()]))
             others[0].start()
@@ -272,7 +272,7 @@ def test_a_thread_waits_for_the_records_that_another_one_is_compiling(ring, monk
             others.append(others[0].is_alive())
         original(self, *arguments)
 
-    monkeypatch.setattr(LateFields, "resolve", resolve)
+    monkeypatch.setattr(RecordConverter, "set_children", set_children)
     codec.pack(module.R0())
     others[0].join()
 

@@ -114,7 +114,7 @@ class PlainModelConverter(RecordConverter):
             if child.needs_unpack:
                 unpacked = child.unpack_rows(cells) or map(child.unpack, cells)
                 converted.append((field.name, iter(unpacked)))
-        cls: Any = self.cls
+        cls: Any = self.layout.cls
         # If all fields are set, the validator is enough. `validated_models` is needed only where
         # pydantic may make a `Decimal` of a text: under `Any` or in a union with tags. A plain
         # model has neither.
@@ -134,7 +134,7 @@ class PlainModelConverter(RecordConverter):
             if values[UNSET_FIELDS] is UNSET:
                 del values[UNSET_FIELDS]
             if validate is None or UNSET_FIELDS in values:
-                models.append(self.fields.layout.create(values))
+                models.append(self.layout.create(values))
                 continue
             models.append(model := validate(values, by_name=True, by_alias=False))
             for name in lists:
@@ -148,20 +148,20 @@ class PlainModelConverter(RecordConverter):
         if cells is None or any(map(_extra_of, models)) or any(map(_private_of, models)):
             return False
         # The size of a `Decimal` is checked first, because pydantic would take long for a huge one.
-        children = [self.fields.by_name[name] for name in names]
+        children = [self._by_name[name] for name in names]
         return all(map(are_restored, children, cells)) and validate(cells) == cells
 
     @functools.cached_property
     def has_valid_defaults(self) -> bool:
         """Whether an unset field passes `are_restored`. pydantic does not validate a default."""
         names, validate = self._validator
-        fields = map(self.cls.model_fields.get, names)
+        fields = map(self.layout.cls.model_fields.get, names)
         cells = [[] if f.is_required() or f.default_factory else [f.default] for f in fields]
         return columns.attempt(validate, cells) == cells
 
     def _columns(self, models: list[Any], names: list[str]) -> list[list[Any]] | None:
         """Return the columns of these fields; raises `KeyError` if a model lacks one."""
-        if not columns.have_class(models, self.cls):
+        if not columns.have_class(models, self.layout.cls):
             return None
         attributes = list(map(_attributes_of, models))
         if sum(map(len, attributes)) != len(self._declared) * len(models):
@@ -180,7 +180,7 @@ class PlainModelConverter(RecordConverter):
         """The fields for which `pack` is not enough, and the validator of their columns."""
         core = sys.modules["pydantic_core"]
         build = core.core_schema
-        fields, config, definitions = fields_schema(self.cls)
+        fields, config, definitions = fields_schema(self.layout.cls)
         is_lax = _LAX_CONFIG.issuperset(config or ())
         names = [n for n in self._declared if not (is_lax and _is_bare(fields[n]["schema"]))]
         lists = [build.list_schema(fields[name]["schema"], fail_fast=True) for name in names]

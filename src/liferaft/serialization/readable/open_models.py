@@ -25,7 +25,8 @@ class OpenModelConverter(RecordConverter):
     def __init__(
         self, hint: Any, mode: Mode, layout: Layout, unknown: UnknownFields, adapt: Adapt
     ) -> None:
-        super().__init__(hint, mode, layout._replace(is_native=False), unknown, adapt)
+        super().__init__(hint, mode, layout, unknown, adapt)
+        self.is_native = False
         declared = getattr(layout.cls, "model_fields", {})  # The copy of a model has no aliases.
         aliases = {name: field.validation_alias for name, field in declared.items()}
         self._names_by_alias = {each: name for name, each in aliases.items() if type(each) is str}
@@ -34,7 +35,7 @@ class OpenModelConverter(RecordConverter):
         struct = super().pack(value, packing)
         items = {
             name: item
-            for name, slot, _ in self.fields.unpacks
+            for name, slot, _ in self._unpacks
             if (item := getattr(struct, slot)) is not msgspec.UNSET
         }
         extra = items.pop(EXTRA_FIELDS, {})
@@ -53,7 +54,7 @@ class OpenModelConverter(RecordConverter):
         for field in self.layout.fields:
             if field.is_required and field.name not in items:
                 raise Mismatch(f"Object missing required field `{field.name}`")
-        given = {slot: items[name] for name, slot, _ in self.fields.unpacks if name in items}
+        given = {slot: items[name] for name, slot, _ in self._unpacks if name in items}
         return super().unpack(self.struct(**given))
 
     def nested(self, items: dict[str, Any]) -> dict[str, Any]:
@@ -72,7 +73,7 @@ class OpenModelConverter(RecordConverter):
 
     @functools.cached_property
     def _decoders(self) -> dict[str, Any]:
-        return {n: msgspec.json.Decoder(c.wire_type()) for n, c in self.fields.by_name.items()}
+        return {n: msgspec.json.Decoder(c.wire_type()) for n, c in self._by_name.items()}
 
     def wire_type(self) -> Any:
         return dict[str, msgspec.Raw]
