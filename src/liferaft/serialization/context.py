@@ -1,7 +1,8 @@
-"""The four facts that this package keeps in context variables. It has no other hidden state.
+"""The four context variables of this package, each with the reason why it is not an argument.
 
-All other facts are arguments, such as a `Packing`, or belong to a codec. Each variable here has the
-reason why it cannot be an argument. import-linter keeps the other modules from adding one.
+import-linter keeps the other modules from adding one. They pass a fact as an argument, such as a
+`Packing`, or keep it in a codec. Two more facts come from outside: the feature level of the running
+command (`corrections`), and the classes that the program has registered or sealed.
 """
 
 import enum
@@ -17,17 +18,17 @@ ValueT = TypeVar("ValueT")
 class Source(enum.Enum):
     """Where the data that is being decoded comes from.
 
-    Only a new value may be refused for its cost. A refusal of any other would lose data, or change
-    the result of a replay. So code below a test of `is_new` may change freely.
+    No replay has a new value, so code that runs only if `is_new` cannot change a replay.
     """
 
     NEW = enum.auto()
-    """A call, a mail or a job that has not been accepted yet."""
+    """A call, a mail or a job that has not been checked yet. If its sender could not check it, the
+    worker does, so a stricter rule can also refuse a mail or a job that is already waiting."""
     NEW_ON_NODE = enum.auto()
     """The same for a replicated object, whose leader decodes a command once before it logs it. Each
     `Decimal` is limited too, because a huge one could halt all nodes."""
     ACCEPTED = enum.auto()
-    """A result, or a mail or a job that is already stored."""
+    """A result, a state, or a mail or a job that its sender has checked."""
     LOG = enum.auto()
     """An entry of the log, a value that its command passes on, or a timer in a snapshot."""
 
@@ -50,8 +51,8 @@ validated_models: Final = ContextVar[list[Any] | None]("liferaft_validated_model
 codec may put a model where no search of the decoded value would find it."""
 
 _shared: Final = ContextVar["Shared | None"]("liferaft_shared_records", default=None)
-"""The cache of the innermost `sharing_records` block. It only saves time. As an argument, it would
-have to pass through most functions that reflect on a class, in four other packages."""
+"""The `Shared` of the innermost `sharing_records` block. Only compiling reads it. As an argument,
+it would have to pass through most functions that reflect on a class, in four other packages."""
 
 
 def decode_from(source: Source, decode: Callable[[DataT], ValueT], data: DataT) -> ValueT:
@@ -83,6 +84,8 @@ class Shared:
 
     def __init__(self) -> None:
         self._parts: Final[dict[Hashable, Any]] = {}
+        self.has_constraints = False
+        """Whether a compiler has met work for `admission.checks`. If not, that is skipped."""
 
     def get(self, key: Hashable, make: Callable[[], ValueT]) -> ValueT:
         """Return the part that has this key. The first call makes it."""

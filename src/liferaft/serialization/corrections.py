@@ -13,7 +13,7 @@ from liferaft.levels import EVERYDAY_LEVEL, EXACT_VALUES_LEVEL, PLACE_LEVEL, is_
 
 
 class Correction(enum.Enum):
-    """A rule by which a value arrives unchanged, although an earlier release changed it."""
+    """A rule by which a value or a refusal is encoded otherwise than in an earlier release."""
 
     EXACT_MEMBER = enum.auto()
     """A union prefers a member that turns no `int` into a `float`."""

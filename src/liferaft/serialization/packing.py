@@ -10,12 +10,14 @@ from liferaft.serialization.corrections import Correction, applies
 class Packing(msgspec.Struct):
     """What the converters tell each other, and their caller, while they pack one value.
 
-    A converter passes it on to its children. Most values need none of this, so a caller may pass
-    None, and the first converter that needs a `Packing` makes one.
+    A converter must pass it on to its children, which tests/serialization/test_packing.py checks.
+    Making one would slow down each small value, so a caller that reads no notes passes None. A
+    recursive record and a union with rivals read notes, and then make their own.
     """
 
     without: tuple[Correction, ...] = ()
-    """The corrections that the caller turns off, because its bytes must equal those of 0.1.0."""
+    """The corrections that the caller turns off, because its bytes must equal those of 0.1.0.
+    Only `EXACT_MEMBER` and `EQUAL_ARRAYS` concern the packing of a value."""
     needs_round_trip: bool = False
     """Whether a record under `Any` runs the user's code when it is decoded. The whole value then
     gets one round trip. One for each such record would repeat the work at each level."""

@@ -1,11 +1,13 @@
-"""The limits and checks on a new value, which apply before a call, a mail or a job is accepted.
+"""The limits and checks on a new value: a call, a mail or a job before it runs for the first time.
 
-No replay runs this package, so it may refuse more or less in each release. Put a new refusal here.
+No replay runs this package, so put a new refusal here. It needs an upgrade step in CHANGELOG.md,
+because a worker also applies it to some mails and jobs that are already waiting.
 
 - `item_counts`: refuses too many items, by the bytes alone
 - `costs`: the leader's checks of a command, which it cannot leave to the execution
 - `checks`: the constraints and validators that only pydantic can check
 
-Four further refusals need the decoded value, and so stand in the converters, behind a test of
-`context.Source`. To find them, search for `current_source`.
+Four more refusals happen during the decoding, so they stand elsewhere, behind a test of
+`context.Source`: in `converters.decimals`, `types.standard_containers` (the counts of a `Counter`),
+`records.pydantic_models` (an ignored alias) and `records.import_strings`.
 """

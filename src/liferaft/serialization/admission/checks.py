@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from liferaft.serialization.compiler import Compiler, HintContext, has_met_constraints
+from liferaft.serialization.compiler import Compiler, HintContext
 from liferaft.serialization.context import sharing_records
 from liferaft.serialization.converters.base import Converter
 from liferaft.serialization.converters.records import RecordConverter
@@ -47,15 +47,15 @@ def checking_codec(codec: ValueCodec, defaults: Mapping[int, object]) -> ValueCo
     `defaults` has the values that need no check, by their position in a tuple. Call this late,
     because a class under `Any` may get its constraints from a later method of the interface.
     """
+    if not codec.shared.has_constraints:
+        return None
+    hint = codec.hint
+    if defaults:
+        items = list(typing.get_args(hint))
+        for position, value in defaults.items():
+            items[position] = constrained(items[position], [Allowed(value)])
+        hint = types.GenericAlias(tuple, tuple(items))
     with sharing_records(codec.shared):
-        if not has_met_constraints():
-            return None
-        hint = codec.hint
-        if defaults:
-            items = list(typing.get_args(hint))
-            for position, value in defaults.items():
-                items[position] = constrained(items[position], [Allowed(value)])
-            hint = types.GenericAlias(tuple, tuple(items))
         checking = ValueCodec(
             hint, codec.known, mode=codec.mode, unknown=codec.unknown, compiler=CheckingCompiler
         )

@@ -1,7 +1,7 @@
 """The limits on the cost of a new value, so that a few bytes cannot take much time or memory.
 
-They apply only where a call is admitted. A log, a state, a mail or a job is decoded without them,
-because a refusal there would lose data, or change the result of a replay.
+They apply only to a new value (`context.Source`). A log or a state is decoded without them, because
+a refusal there would lose data, or change the result of a replay.
 
 A server decodes a new call as `Source.NEW`. A node executes a command only after it is in the log,
 so the leader decodes it once more beforehand, if its annotations allow a costly value. Of a

@@ -1,7 +1,8 @@
 """The converter of `Decimal`, and the limits on its size.
 
-pydantic takes minutes for some short numbers. So if it validates any part of a value, all numbers
-in that value are limited, also in a replay. A new command has the same limits without a model.
+pydantic takes minutes for some short numbers. So if a value has a model, all numbers in it are
+limited, also in a replay. A new value has the same limits if pydantic checks any part of it, and a
+new command always.
 """
 
 from collections.abc import Sequence
@@ -13,13 +14,15 @@ from liferaft.serialization.converters.scalars import ScalarConverter
 from liferaft.serialization.errors import Mismatch
 from liferaft.serialization.modes import Mode
 
+# A replay applies these two limits, so they must not change.
 _EXPONENT_MAX: Final = 400
-"""By how much the exponent of a `Decimal` in a model may exceed its length. In `int | Decimal`,
-pydantic computes all digits of 1e999999999, and 1 MB of 1e3999 takes it 5 s. Each `float` fits."""
+"""By how much the exponent of a `Decimal` may exceed its length. In `int | Decimal`, pydantic
+computes all digits of 1e999999999, and 1 MB of 1e3999 takes it 5 s. Each `float` fits."""
 _LENGTH_MAX: Final = 4000
 """The characters of such a `Decimal`. pydantic's time grows with the square of their number."""
+
 _ZERO_EXPONENT_MAX: Final = 100_000
-"""The exponent of a zero in a new command. Formatting writes that many digits."""
+"""The exponent of a zero in a new command, and in no replay. Formatting writes that many digits."""
 
 _NEW_ON_NODE: Final = Source.NEW_ON_NODE  # Python 3.11 is slow to look up the member of an enum.
 

@@ -4,9 +4,15 @@ Such members are *rivals*. A dict fits each TypedDict, for example, and a list f
 Trying them in turn, as an ordinary union does, would have two faults:
 
 - `list[float | None]` accepts `[1]`, and the receiver would get `[1.0]`, although the rival
-  `list[int]` keeps the value. So a member that widens an `int` gives way to one that does not.
+  `list[int]` keeps the value.
 - A member may pack most of a value before it fails, and the next one starts again. In nested
   unions, that would double the time at each level. So each choice is remembered.
+
+The rule for the choice:
+
+1. Take the first member that accepts the value. The one with the value's own class comes first.
+2. If it widens an `int`, prefer the first later member that leaves the value unchanged. This step
+   is left out in a state, in a description, and without `Correction.EXACT_MEMBER`.
 """
 
 import functools
@@ -61,7 +67,8 @@ class RivalsConverter(UnionConverter):
         super().__init__(hint, mode, members, tags)
         self._classes = dict(zip(self.children, map(_received_class, self.members), strict=True))
         self._limit_check = functools.cache(_limit_check)
-        # A state restores its ints itself. It keeps its bytes, and so does a signature.
+        # `StateCodec` restores widened ints itself. Another member would change the bytes of a
+        # state, or a default in a signature.
         self._may_prefer_ints = mode not in (Mode.STATE, Mode.DESCRIPTION)
 
     def pack(self, value: Any, packing: Packing | None = None) -> Any:

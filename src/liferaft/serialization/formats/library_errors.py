@@ -1,7 +1,7 @@
 """Reads the error texts of msgspec and pydantic, for the facts that they have in no attribute.
 
 No other module does that. A new version of either library may change a text, so each function has
-a test that provokes the real error.
+a test that provokes the real error. A replay depends on `split_position` and `unknown_field`.
 """
 
 import re

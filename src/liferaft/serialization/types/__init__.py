@@ -16,9 +16,14 @@ How to add a simple type, which is immutable and has no type arguments, such as 
    under `Any`, as a key, in JSON and in a state. A sample in tests/fuzz/forged/samples.py lets the
    fuzzer forge it.
 3. Describe its encoding in docs/reference/wire.md.
-4. Keep old logs replaying as before. A command could already meet the type under `Any`, and was
-   refused. Add a `Correction`, below whose level `AnyConverter` still refuses it, and record the
-   type in a new file of tests/serialization/corpus.
+4. Keep what programs could already do with the type. Record each of these cases with the old code
+   first, in a new file of tests/serialization/corpus, and let it pass afterwards:
+   - Under `Any`, a command has met a refusal, or a user's class of the same name. Below a new
+     feature level, `AnyConverter` must not know the type, and must not have it in its caches.
+   - An optional field with the type was unsendable, which is part of its class's fingerprint.
+   - In a pydantic model, the type may already work through `pydantic_fields`.
+   - With a user's codec for the type, `STANDARD_CODECS` decides about its name in a type graph, and
+     about its bytes in `replicated.state.digest`.
 
 How to add a container, which has items with a type, as `deque[int]` does:
 

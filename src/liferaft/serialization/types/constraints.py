@@ -220,7 +220,10 @@ def merged(constraints: Sequence[msgspec.Meta], limits: Limits) -> list[msgspec.
 
 
 def is_checked_whole(cls: Any) -> bool:
-    """Return whether the checks of a dataclass's fields may need its settings or other fields."""
+    """Return whether the checks of a dataclass's fields may need its settings or other fields.
+
+    Only the checks of a new value depend on this, and no replay.
+    """
     if not (isinstance(cls, type) and dataclasses.is_dataclass(cls)):
         return False
     has_metadata = any(each.metadata for each in getattr(cls, "__pydantic_fields__", {}).values())

@@ -45,6 +45,7 @@ NAME_KEY: Final = "liferaft_container"
 
 PLAIN_NUMBERS: Final = frozenset({int, float, bool})
 BAD_COUNTS: Final = "Expected numbers as the counts of a `Counter`: use a `dict` for other values"
+"""Only a new value gets this refusal, and no replay."""
 
 _FACTORIES: Final = {cls.__name__: cls for cls in (int, float, str, list, dict, set, deque)}
 
