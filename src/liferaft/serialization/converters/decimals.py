@@ -24,7 +24,9 @@ _LENGTH_MAX: Final = 4000
 _ZERO_EXPONENT_MAX: Final = 100_000
 """The exponent of a zero in a new command, and in no replay. Formatting writes that many digits."""
 
-_NEW_ON_NODE: Final = Source.NEW_ON_NODE  # Python 3.11 is slow to look up the member of an enum.
+# Looking these up would slow down each number.
+_source: Final = current_source.get
+_NEW_ON_NODE: Final = Source.NEW_ON_NODE
 
 
 class DecimalConverter(ScalarConverter):
@@ -35,7 +37,7 @@ class DecimalConverter(ScalarConverter):
         self._is_limited = is_limited
 
     def unpack(self, value: Any) -> Any:
-        if self._is_limited or current_source.get() is _NEW_ON_NODE:
+        if self._is_limited or _source() is _NEW_ON_NODE:
             check_decimal_size(value)
         return value
 
@@ -48,7 +50,7 @@ def check_decimal_size(value: Decimal) -> None:
     exponent_max = _EXPONENT_MAX + length
     if value.is_zero():
         # pydantic is quick with it, and multiplying lowers its exponent: interest makes it 0E-4052.
-        if current_source.get() is not _NEW_ON_NODE:
+        if _source() is not _NEW_ON_NODE:
             return
         exponent_max = _ZERO_EXPONENT_MAX
     if abs(value.adjusted()) > exponent_max:

@@ -27,13 +27,10 @@ class Columns(NamedTuple):
     cells: list[list[Any]]
 
 
-def attempt(
-    convert: Callable[..., ResultT | None], rows: Iterable[Any], *more: Any
-) -> ResultT | None:
+def attempt(convert: Callable[[list[Any]], ResultT | None], rows: Iterable[Any]) -> ResultT | None:
     """Return the result of a conversion by columns, or None if it declines or fails."""
     try:
-        # It gets a copy, because another thread may change the list.
-        return convert(list(rows), *more)
+        return convert(list(rows))  # It gets a copy, because another thread may change the list.
     except (TypeError, ValueError, LookupError, ArithmeticError, RuntimeError):
         return None
 
