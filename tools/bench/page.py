@@ -31,7 +31,7 @@ All servers and clients share one virtual machine and its disk. On a real networ
 waits for its messages to travel. All systems have their default settings and run without TLS,
 unless the text or the row says otherwise.
 
-**Compare figures only within one table.** From one day to the next, the speed of such a machine can
+Compare figures only within one table. From one day to the next, the speed of such a machine can
 differ by a factor of more than three, and the ratio between two systems by a third or more. So a
 system that is ahead here can be behind on your machine.
 

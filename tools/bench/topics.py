@@ -46,7 +46,7 @@ TOPICS: Final = {
         connection, except for liferaft's threads that share a stub. RPyC makes blocking calls in
         every row. With TLS, both ends show a certificate.
 
-        The column "managers" is `multiprocessing.managers`, which **does less work**: it uses
+        The column "managers" is `multiprocessing.managers`, which does less work: it uses
         pickle, which checks no types and lets the peer run any code. FastAPI runs on uvicorn with
         uvloop and httptools, and its client is httpx.
 
@@ -106,16 +106,16 @@ TOPICS: Final = {
         slow for you, use
         [several clusters](../guides/replicated/throughput-and-scaling-out.md#several-clusters).
 
-        **etcd does more work.** liferaft's store is in memory, with a log on disk, while etcd also
-        keeps a database file. This holds for all comparisons with etcd on this page. **PySyncObj
-        does less work.** It does not wait for the disk, and its writes come from inside the
+        etcd does more work. liferaft's store is in memory, with a log on disk, while etcd also
+        keeps a database file. This holds for all comparisons with etcd on this page. PySyncObj
+        does less work. It does not wait for the disk, and its writes come from inside the
         leader's process. Here, it sends a single write at once, and concurrent writes every 2 ms.
 
         liferaft's clients are async Python code on uvloop. etcd is measured with two clients:
 
-        - The **Python client** uses `grpc.aio` on asyncio's own event loop. It shows the speed that
+        - The Python client uses `grpc.aio` on asyncio's own event loop. It shows the speed that
           a Python program gets.
-        - The **C++ client** is the load generator h2load, which leaves nearly all of the CPU time
+        - The C++ client is the load generator h2load, which leaves nearly all of the CPU time
           to etcd. It repeats one request for one key. It has no figures with TLS, because it cannot
           show the certificate that the nodes require.
 
@@ -221,7 +221,7 @@ TOPICS: Final = {
         worker processes. RQ's default worker forks for each job. Its `SimpleWorker` does not, so it
         is the fair comparison. RQ keeps no results here, and logs only warnings.
 
-        **Redis does less work.** It syncs each write to the disk here, but keeps only one copy.
+        Redis does less work. It syncs each write to the disk here, but keeps only one copy.
         """,
         "Jobs per second",
         tuple(Row(case, case) for case in CONCURRENCIES),
@@ -236,10 +236,10 @@ TOPICS: Final = {
         HTTP client and an idempotency key, and PostgreSQL with psycopg.
 
         Restate is designed for machines with more cores, so it is tuned here to use one partition
-        and to keep no journal of finished calls. **PostgreSQL does less work.** It keeps only one
+        and to keep no journal of finished calls. PostgreSQL does less work. It keeps only one
         copy of the data, and runs one SQL statement instead of a method.
 
-        **The rows with separate clients are the fair comparison.** The last row favours liferaft,
+        The rows with separate clients are the fair comparison. The last row favours liferaft,
         because its single client sends many calls together. The other systems use a separate
         connection for each call in flight.
         """,
