@@ -315,6 +315,21 @@ class Street:
 
 
 @pytest.mark.slow
+def test_a_worker_does_not_log_the_input_of_an_invalid_call(caplog):
+    @simulated
+    async def post(cluster):
+        gateway = Gateway()
+        async with liferaft.Worker([Club], cluster=cluster.client()), client_of(gateway) as web:
+            gateway.host_actors(await liferaft.Actors.anamed("Club"))
+            await web.post("/Club/chess/join", json={"person": {"name": "ann", "word": "PRIVATE"}})
+
+    post()
+
+    assert "String should match pattern" in caplog.text
+    assert "PRIVATE" not in caplog.text
+
+
+@pytest.mark.slow
 @simulated
 async def test_a_call_and_a_message_for_an_actor_are_listed(cluster):
     gateway = Gateway()
