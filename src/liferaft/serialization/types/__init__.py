@@ -21,7 +21,7 @@ How to add a simple type, which is immutable and has no type arguments, such as 
    - Under `Any`, a command has met a refusal, or a user's class of the same name. Below a new
      feature level, `AnyConverter` must not know the type, and must not have it in its caches.
    - An optional field with the type was unsendable, which is part of its class's fingerprint.
-   - In a pydantic model, the type may already work through `pydantic_fields`.
+   - In a pydantic model, the type may already work through pydantic's own encoding.
    - With a user's codec for the type, `STANDARD_CODECS` decides about its name in a type graph, and
      about its bytes in `replicated.state.digest`.
 
