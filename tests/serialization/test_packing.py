@@ -85,3 +85,11 @@ def test_a_note_of_an_inner_converter_reaches_the_caller(name, number, monkeypat
     ValueCodec(hint, [Price]).converter.pack(make(number), packing)
 
     assert (type(number) is int) == packing.has_widened_int
+
+
+def test_a_union_with_rivals_forgets_its_choices_after_each_value():
+    packing = Packing()
+
+    ValueCodec(list[Measured | Named]).converter.pack([{"name": "a"}], packing)
+
+    assert packing.choices is None

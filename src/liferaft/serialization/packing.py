@@ -26,7 +26,7 @@ class Packing(msgspec.Struct):
     has_widened_int: bool = False
     """Whether an `int` was packed that will arrive as a `float`. See `converters.rivals`."""
     choices: dict[tuple[object, int], Any] | None = None
-    """What each union with rivals has made of a value, by the union and the value's address."""
+    """Inside a union with rivals: the choice of each such union, by the value's address."""
     entered: set[tuple[object, int]] | None = None
     """The recursive records that contain the current value, by their converter and address."""
 

@@ -76,11 +76,11 @@ class RivalsConverter(UnionConverter):
         if type(value) in self.passthrough_types:
             return value
         packing = packing or Packing()
-        if packing.choices is None:
-            packing.choices = {}
+        is_outermost = packing.choices is None
+        choices = packing.choices = {} if packing.choices is None else packing.choices
         had_widened_int = packing.has_widened_int
         key = self, address_of(value)
-        choice = packing.choices.get(key)
+        choice = choices.get(key)
         if choice is None:
             detailed = None
             for child in self._candidates.get(type(value), self._present):
@@ -94,7 +94,9 @@ class RivalsConverter(UnionConverter):
                     choice = tried
                 if not (choice.has_widened_int and self._prefers_ints(packing)):
                     break
-            choice = packing.choices[key] = choice or _Choice(value, self._refusal(value, detailed))
+            choice = choices[key] = choice or _Choice(value, self._refusal(value, detailed))
+        if is_outermost:
+            packing.choices = None  # No rival packs this part again, and a long list has many.
         # An outer union must see only what the chosen member has done.
         packing.has_widened_int = had_widened_int or choice.has_widened_int
         if isinstance(refusal := choice.packed, Mismatch):
