@@ -17,7 +17,7 @@ from pydantic import Field, PositiveInt, Secret, SecretStr
 
 import liferaft
 from liferaft.actors.classes import ActorClass
-from liferaft.http import Gateway
+from liferaft.http import Gateway, route
 from liferaft.levels import PLACE_LEVEL
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.object_api import CommandContext, running_in
@@ -26,8 +26,16 @@ from liferaft.rpc.schema.compatibility import encoded_description
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.schema.redaction import describe_for
 from liferaft.rpc.server.directory import read_description
-from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_raised, place_of
+from liferaft.rpc.wire.codec import (
+    decode_failure,
+    decode_frame,
+    encode,
+    encode_raised,
+    place_of,
+    with_place,
+)
 from liferaft.rpc.wire.frames import Failure
+from liferaft.serialization.errors import Place
 from liferaft.serialization.readable.invalid_fields import (
     FIELDS_MAX,
     invalid_fields,
@@ -64,6 +72,7 @@ class Person(pydantic.BaseModel):
     homes: list[Address] = []
     price: Decimal = Field(default=Decimal(1), gt=Decimal("0.5"))
     fee: int | Decimal = 0
+    words: list[pydantic.constr(pattern="^a")] = []
     huge: float = Field(default=0, le=2**70, ge=float("-inf"))
     place: tuple[Annotated[float, Field(le=90)], float] = (0, 0)
     codes: pydantic.RootModel[list[PositiveInt]] | None = None
@@ -115,7 +124,8 @@ class People:
 
     def plant(self, tree: Node) -> None: ...
 
-    def load(self, spans: Iterator[Span]) -> None: ...
+    def load(self, spans: Iterator[Span]) -> None:
+        list(spans)
 
 
 def described(cls):
@@ -241,7 +251,7 @@ async def test_a_validator_runs_once_at_any_depth(web, leaf, runs):
     assert runs == len(validated)
 
 
-async def test_without_the_class_the_refusal_of_the_server_is_listed():
+async def test_without_the_class_the_refusal_of_the_server_is_listed(monkeypatch):
     gateway, network, cls = Gateway(), MemoryNetwork(), described(People)
     async with (
         await liferaft.aserve(People(), "memory:a", network=network),
@@ -253,8 +263,18 @@ async def test_without_the_class_the_refusal_of_the_server_is_listed():
         nested = await places(web, "add", person={"name": "", "homes": [{"code": "x"}]})
         whole = await places(web, "add", person={"name": "adult"})
         types = await places(web, "add", person={"age": "old", "scores": [0]}, times="x")
+        many = await places(web, "add", person={"name": "ann", "words": ["x" * 60] * 120})
+        large = await places(web, "add", person={"name": "ann"}, times=2**70)
+        headers = {"content-type": "application/x-ndjson"}
+        upload = await web.post("/People/load", content='{"start": 2, "end": 1}', headers=headers)
+        monkeypatch.setattr(route, "place_of", lambda _: None)  # as for a server of 0.2.0
+        unnamed = await places(web, "add", person={"name": ""})
     gateway.close()
 
+    assert FIELDS_MAX == len(many)
+    assert ["times"] == large
+    assert [["spans"]] == [each["loc"] for each in upload.json()["errors"]]
+    assert ["person.name"] == unnamed
     assert ["person.name", "person.scores.1"] == limits
     assert ["person.homes.0.code", "person.name"] == nested
     assert ["person"] == whole
@@ -283,6 +303,12 @@ def test_the_reply_to_a_command_has_the_place_only_from_its_level_on(level, expe
 
     assert expected == [list(e.loc) for e in refused_fields(place_of(decode_failure(failure)))]
     assert bool(expected) == (bytes(failure.fields) != encode(None))
+
+
+def test_the_place_does_not_double_a_long_refusal():
+    error = with_place(liferaft.InvalidArgument(), Place("name", "", "x" * 1_000_000))
+
+    assert len(encode_raised(1, error)) < 40_000
 
 
 @pytest.mark.parametrize("fields", [b"\x01", b"\x91\xa1a", b"\x93\xa1\xff\xa0\xa0"])

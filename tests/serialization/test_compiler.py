@@ -11,6 +11,7 @@ import pytest
 import typing_extensions
 
 import liferaft
+from liferaft.serialization.compiler import Compiler
 from liferaft.serialization.errors import Mismatch, UnsupportedType
 from liferaft.serialization.messagepack import encode
 from liferaft.serialization.modes import Mode
@@ -170,3 +171,8 @@ class Page(pydantic.BaseModel, Generic[ItemT]):
 def test_a_generic_model_without_its_type_arguments_is_refused_with_their_spelling() -> None:
     with pytest.raises(Mismatch, match=r"type arguments, as in `Page\[int\]\(\.\.\.\)`"):
         ValueCodec(Page[int]).pack(Page(items=[1]))
+
+
+def test_the_plain_compiler_makes_no_response_because_it_would_show_secrets():
+    with pytest.raises(AssertionError, match="secrets"):
+        Compiler(Mode.RESPONSE)

@@ -90,6 +90,16 @@ def test_the_entries_of_pydantic():
     ] == list(library_errors.pydantic_entries(text))
 
 
+def test_an_input_that_looks_like_an_entry_is_none():
+    class Secret:
+        def __repr__(self):
+            return "\n  PRIVATE [type=a]"
+
+    entries = library_errors.pydantic_entries(error_of(Address, code=Secret()))
+
+    assert ["int_type"] == [kind for _, _, kind in entries]
+
+
 def test_a_long_text_of_a_server_takes_linear_time():
     text = "\n" + "  a [type=" * 100_000 + "\n" + "a\n" * 100_000
 

@@ -10,7 +10,7 @@ import functools
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
-from liferaft.errors import ConnectionLost, InvalidArgument
+from liferaft.errors import ConnectionLost
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.protocol.stream_delivery import CHUNK_BYTES, RESULT, CallStreams, Sender
 from liferaft.rpc.runtime.bridge import LoopRunner
@@ -149,7 +149,7 @@ class ServedStreams:
             progress=self._progress,
             flush=self._flush_soon,
             is_over=self._is_over,
-            item_error=lambda error: InvalidArgument(f"{items.where}: an item: {error}"),
+            item_error=items.refusal,
         )
 
     def _is_over(self) -> bool:

@@ -12,7 +12,9 @@ _POSITION: Final = re.compile(r"(.*) - at `\$\[(\d{1,4})\]([^`]*)`", re.DOTALL)
 _STEP: Final = re.compile(r"[^.\[\]]+")
 _UNKNOWN_FIELD: Final = re.compile(r"Object contains unknown field `([^`]*)`")
 _PYDANTIC_ENTRY: Final = re.compile(r"^(?:(\S.*)\n)?  (\S.*?) \[type=(\w+)[],]", re.MULTILINE)
-_QUOTED_INPUT: Final = re.compile(r", input_value=(.{0,100}|(?s:.{0,100}?))(?=, input_type=\w+\])")
+_QUOTED_INPUT: Final = re.compile(
+    r", input_value=(.{0,100}|(?s:.{0,100}?))(?=, input_type=[\w.<>]+\])"
+)
 """Within a line the match is greedy, because the input may itself look like the end of the quote.
 pydantic shortens the quote to 52 characters. Without a bound, a text could take quadratic time."""
 
