@@ -17,7 +17,7 @@ from pydantic import Field, PositiveInt, Secret, SecretStr
 
 import liferaft
 from liferaft.actors.classes import ActorClass
-from liferaft.http import Gateway, route
+from liferaft.http import Gateway
 from liferaft.levels import PLACE_LEVEL
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.object_api import CommandContext, running_in
@@ -126,6 +126,9 @@ class People:
 
     def load(self, spans: Iterator[Span]) -> None:
         list(spans)
+
+    def enroll(self, people: Iterator[Person]) -> None:
+        list(people)
 
 
 def described(cls):
@@ -251,7 +254,7 @@ async def test_a_validator_runs_once_at_any_depth(web, leaf, runs):
     assert runs == len(validated)
 
 
-async def test_without_the_class_the_refusal_of_the_server_is_listed(monkeypatch):
+async def test_without_the_class_the_refusal_of_the_server_is_listed():
     gateway, network, cls = Gateway(), MemoryNetwork(), described(People)
     async with (
         await liferaft.aserve(People(), "memory:a", network=network),
@@ -267,14 +270,13 @@ async def test_without_the_class_the_refusal_of_the_server_is_listed(monkeypatch
         large = await places(web, "add", person={"name": "ann"}, times=2**70)
         headers = {"content-type": "application/x-ndjson"}
         upload = await web.post("/People/load", content='{"start": 2, "end": 1}', headers=headers)
-        monkeypatch.setattr(route, "place_of", lambda _: None)  # as for a server of 0.2.0
-        unnamed = await places(web, "add", person={"name": ""})
+        lines = await web.post("/People/enroll", content='{"name": ""}', headers=headers)
     gateway.close()
 
     assert FIELDS_MAX == len(many)
     assert ["times"] == large
     assert [["spans"]] == [each["loc"] for each in upload.json()["errors"]]
-    assert ["person.name"] == unnamed
+    assert [["people", 0, "name"]] == [each["loc"] for each in lines.json()["errors"]]
     assert ["person.name", "person.scores.1"] == limits
     assert ["person.homes.0.code", "person.name"] == nested
     assert ["person"] == whole
